@@ -2,22 +2,18 @@
 //! to their modules.
 
 use std::cmp::Ordering;
-use std::mem;
 use std::sync::Arc;
 
 use super::discovery::overriding::Incarnation;
 use super::mode::Settings;
 use super::sites::imports::check_not_imported;
-use super::store::acl_table;
-use super::store::change::UpdatedZnode;
-use super::store::znode::next_version;
 use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, idempotency};
 use crate::identity::{normalize_acl, permits};
 use crate::limits::{ASSIGNED_NODE_ID_MAX, MULTI_OPS_MAX, NODE_ID_MAX};
-use crate::registry::{CheckedService, is_health_path};
+use crate::registry::is_health_path;
 use crate::types::{
-    Acl, AclId, Applied, Code, Data, Event, EventKind, Failure, Feature, FeatureLevel, NodeId, Op,
-    Origin, Outcome, Perms, Reply, SessionId, Txn, TxnTime, ZnodePath, Zxid,
+    Acl, AclId, Applied, Code, Data, Failure, Feature, FeatureLevel, NodeId, Op, Origin, Outcome,
+    Perms, Reply, SessionId, Txn, TxnTime, ZnodePath, Zxid,
 };
 
 /// The client on whose behalf an op runs.
@@ -49,17 +45,17 @@ impl Tree {
         }
 
         if (1..=self.node_id_max()).contains(&txn.origin.node) {
-            self.set_origin(txn.origin);
+            self.origins.record(txn.origin);
         }
 
-        self.time.wall_ms = if self.has(Feature::TimestampsFollowClock) {
+        let wall_ms = if self.has(Feature::TimestampsFollowClock) {
             time.wall_ms
         } else {
-            self.time.wall_ms.max(time.wall_ms)
+            self.wall_ms().max(time.wall_ms)
         };
-        self.time.cluster_ms = self.time.cluster_ms.max(time.cluster_ms);
+        self.store.advance_time(TxnTime { wall_ms, ..time });
 
-        self.zxid = self.zxid.next();
+        self.store.advance_zxid();
         Outcome::Applied(self.process_txn(txn))
     }
 
@@ -93,7 +89,7 @@ impl Tree {
     /// Processes a transaction that has been assigned its zxid: deduplicates it by idempotency key,
     /// validates it, executes it and stores the result.
     fn process_txn(&mut self, txn: &Txn) -> Applied {
-        let zxid = self.zxid;
+        let zxid = self.zxid();
         let key = txn.idempotency_key.as_deref();
 
         if let Some((first_zxid, result)) = key.and_then(|key| self.first_result(txn.session, key))
@@ -105,13 +101,11 @@ impl Tree {
             return Applied { zxid, result: Err(failure), events: Vec::new() };
         }
 
-        // Most transactions produce one event. An empty `Vec` would grow to a capacity of four, and
-        // the watch ring would retain the unused space.
-        self.events = Vec::with_capacity(1);
+        self.store.begin_events();
         let result = self.check_not_recreated(txn).and_then(|()| self.execute(txn));
 
         // `RaiseZxid` changes the zxid of its own transaction.
-        let zxid = self.zxid;
+        let zxid = self.zxid();
         self.record_source(txn, &result);
 
         // Apply the side effects of the op within the same transaction. The module documentation
@@ -122,13 +116,13 @@ impl Tree {
         self.reconcile_overrides();
         self.reconcile_hidden_keys();
         self.restrict_record_events();
-        debug_assert_eq!(self.zxid, zxid, "a transaction must consume exactly one zxid");
+        debug_assert_eq!(self.zxid(), zxid, "a transaction must consume exactly one zxid");
 
         if let Some(key) = key {
-            let cluster_ms = self.has(Feature::Guards).then_some(self.time.cluster_ms);
-            self.rolling_hash += self.results.insert(zxid, cluster_ms, txn.session, key, &result);
+            let cluster_ms = self.has(Feature::Guards).then_some(self.cluster_ms());
+            self.results.insert(zxid, cluster_ms, txn.session, key, &result);
         }
-        Applied { zxid, result, events: mem::take(&mut self.events) }
+        Applied { zxid, result, events: self.store.take_events() }
     }
 
     /// Validates the transaction's envelope, but not its op.
@@ -337,49 +331,15 @@ impl Tree {
         self.replace_data(path, data, lifetime)
     }
 
-    /// Sets the data of an existing znode, and its lifetime if `lifetime` is given. Does not check
-    /// permissions.
-    pub(super) fn replace_data(
-        &mut self,
-        path: &ZnodePath,
-        data: Option<Data>,
-        lifetime: Option<Lifetime>,
-    ) -> Result<Reply, Code> {
-        let zxid = self.zxid;
-        let time = self.time;
-        let changed = self.update_data(path.as_str(), data, |znode| {
-            znode.lifetime = lifetime.unwrap_or(znode.lifetime);
-            znode.version = next_version(znode.version);
-            znode.mzxid = zxid;
-            znode.mtime_ms = time.wall_ms;
-            if let Lifetime::Ttl { renewed_ms, .. } = &mut znode.lifetime {
-                *renewed_ms = time.cluster_ms;
-            }
-        });
-        let UpdatedZnode { path, before, after: znode } = changed.ok_or(Code::NoNode)?;
-
-        // Subscribers need to know if a check has changed, or if an entry has become an instance.
-        let is_compared = if path.parent_str().is_some_and(|list| list.ends_with("/providers")) {
-            CheckedService::is_candidate_name(path.name())
-        } else {
-            self.layouts().entry_at(&path).is_some()
-        };
-        let needs_former = path.key().is_some() || is_compared || is_health_path(path.as_str());
-        let former = needs_former.then(|| Box::new((before.data.clone(), before.stat())));
-        let event = self.build_event(EventKind::DataChanged, &path, &znode);
-        self.events.push(Event { former, ..event });
-        Ok(Reply::DataSet { stat: znode.stat() })
-    }
-
     /// See [`Op::SetMembers`].
     fn set_members(&mut self, lines: &str) -> Result<Reply, Code> {
         if self.shows_members(lines) {
             return Ok(Reply::Checked);
         }
 
-        let data = Some(members_data(lines, self.zxid));
+        let data = Some(members_data(lines, self.zxid()));
         self.check_data_size("/zookeeper", data.as_ref())?;
-        let (path, _) = self.nodes.get_key_value(CONFIG).ok_or(Code::NoNode)?;
+        let (path, _) = self.store.znodes().get_key_value(CONFIG).ok_or(Code::NoNode)?;
         self.replace_data(&path.clone(), data, None)
     }
 
@@ -410,21 +370,6 @@ impl Tree {
         self.replace_acl(path, rules);
         self.sync_health_acl(path);
         Ok(Reply::AclSet { stat: self.require_znode(path)?.stat() })
-    }
-
-    /// Sets the access control list of an existing znode without checking permissions.
-    pub(super) fn replace_acl(&mut self, path: &ZnodePath, rules: Vec<Acl>) {
-        let Some(before) = self.get(path.as_str()).map(|znode| Arc::clone(&znode.acl)) else {
-            return;
-        };
-
-        let list = acl_table::intern(&mut self.acls, rules);
-        acl_table::release(&mut self.acls, &before);
-        self.record_acl_change(path, before, Arc::clone(&list));
-        self.update(path.as_str(), |znode| {
-            znode.acl = list;
-            znode.aversion = next_version(znode.aversion);
-        });
     }
 
     fn check(
@@ -569,11 +514,11 @@ mod tests {
     #[test]
     fn sequence_numbers_wrap_to_negative_ones_as_in_zookeeper() {
         let mut tree = Tree::new();
-        tree.update("/", |root| root.child_state_mut().created = i32::MAX);
+        tree.store.set_counter(&ZnodePath::root(), i32::MAX.cast_unsigned());
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n2147483647");
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n-2147483648");
 
-        tree.update("/", |root| root.child_state_mut().created = -7);
+        tree.store.set_counter(&ZnodePath::root(), (-7_i32).cast_unsigned());
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n-000000007");
         assert_eq!(tree.digest(), tree.recomputed_digest());
     }
@@ -610,26 +555,6 @@ mod tests {
 
         apply(&mut tree, Op::RaiseLevel { to: Requirement::for_level(1).unwrap(), term: 1 });
         assert_eq!(create(&mut tree, CreateMode::Persistent, &name), format!("/{name}"));
-    }
-
-    #[test]
-    fn versions_skip_minus_one_when_they_wrap() {
-        let mut tree = Tree::new();
-        create(&mut tree, CreateMode::Persistent, "a");
-        let mut next = |version| {
-            tree.update("/a", |znode| (znode.version, znode.aversion) = (version, version));
-            let path = ZnodePath::parse("/a").unwrap();
-            apply(
-                &mut tree,
-                Op::SetData { path: path.clone(), data: None, version: Some(version) },
-            );
-            apply(&mut tree, Op::SetAcl { path, acl: Vec::new(), aversion: Some(version) });
-            let stat = tree.get("/a").unwrap().stat();
-            assert_eq!(stat.version, stat.aversion);
-            stat.version
-        };
-
-        assert_eq!((next(i32::MAX), next(-2), next(-3)), (i32::MIN, 0, -2));
     }
 
     fn multi(tree: &mut Tree, session: SessionId, ops: Vec<Op>) -> Result<Reply, Failure> {

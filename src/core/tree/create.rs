@@ -58,7 +58,7 @@ impl Tree {
 
         let path = self.new_child_path(parent_path, parent, name, mode)?;
         let pending = PendingZnode { client, path: &path, data, lifetime };
-        let existing = self.nodes.get(path.as_str()).map(Arc::as_ref);
+        let existing = self.store.znodes().get(path.as_str()).map(Arc::as_ref);
         if existing.is_some_and(|existing| !self.may_replace(existing, &pending)) {
             return Err(Code::NodeExists);
         }
@@ -90,7 +90,7 @@ impl Tree {
             CreateMode::Persistent | CreateMode::PersistentSequential => Ok(Lifetime::Persistent),
             CreateMode::Container => Ok(Lifetime::Container),
             CreateMode::Folder if self.has(Feature::RemovableFolders) => {
-                Ok(Lifetime::Folder { used_ms: self.time.cluster_ms })
+                Ok(Lifetime::Folder { used_ms: self.cluster_ms() })
             }
             CreateMode::Ephemeral | CreateMode::EphemeralSequential if !session.is_none() => {
                 Ok(Lifetime::Ephemeral(session))
@@ -98,7 +98,7 @@ impl Tree {
             CreateMode::Ttl(ttl_ms) | CreateMode::TtlSequential(ttl_ms)
                 if (1..=TTL_MS_MAX).contains(&ttl_ms) =>
             {
-                Ok(Lifetime::Ttl { ttl_ms, renewed_ms: self.time.cluster_ms })
+                Ok(Lifetime::Ttl { ttl_ms, renewed_ms: self.cluster_ms() })
             }
             _ => Err(Code::BadArguments),
         }
@@ -185,7 +185,7 @@ impl Tree {
     /// Stores the znode with its overrides already applied, so that no client sees it without them.
     fn create_with_overrides(&mut self, pending: &PendingZnode<'_>, rules: Vec<Acl>) -> Stat {
         let PendingZnode { client, path, data, lifetime } = *pending;
-        let incarnation = Incarnation { path, czxid: self.zxid, owner: pending.owner() };
+        let incarnation = Incarnation { path, czxid: self.zxid(), owner: pending.owner() };
         let data = self.data_to_store(path, data);
         self.end_drain_on_restart(incarnation, data.as_deref());
         let data = self.override_written_data(incarnation, data, client.session);

@@ -1,30 +1,24 @@
 //! The digest, with which nodes compare their states.
-
-use std::num::Wrapping;
-use std::ops::Bound;
-
-use xxhash_rust::xxh3::xxh3_64;
+//!
+//! Each part of the tree that has replicated records keeps the wrapping sum of their hashes. That
+//! sum is independent of the order of the records, and can be updated with one subtraction and one
+//! addition. The digest combines these sums with the tree's scalar fields.
 
 use super::mode::Settings;
 use super::store::digest::{RecordHash, hash_fields, hash_session, hash_znode};
 use super::{ResultHorizon, Tree};
-use crate::types::{Digest, Origin, TxnTime, Zxid};
-
-/// Hashes an origin's incarnation and last sequence number.
-pub(super) fn hash_origin(Origin { node, incarnation, seq }: Origin) -> RecordHash {
-    Wrapping(hash_fields([3, node, incarnation, seq]))
-}
-
-/// Hashes the record of a deleted key.
-pub(super) fn hash_deleted_key(zxid: Zxid, key: &[u8]) -> RecordHash {
-    Wrapping(hash_fields([7, zxid.0, xxh3_64(key)]))
-}
+use crate::types::{Digest, TxnTime, Zxid};
 
 impl Tree {
     /// Returns the digest of the whole state in O(1). Trees that have applied the same transactions
     /// have equal digests.
     pub fn digest(&self) -> Digest {
-        self.digest_with(self.rolling_hash)
+        let sum = self.store.rolling_hash()
+            + self.origins.rolling_hash()
+            + self.results.rolling_hash()
+            + self.keys.rolling_hash()
+            + self.watch_history.rolling_hash();
+        self.digest_with(sum)
     }
 
     /// Recomputes the digest from all records, so that tests can verify the rolling hash. Takes
@@ -33,16 +27,13 @@ impl Tree {
         let znodes = self.subtree("/");
         let sum = znodes
             .map(|(path, znode)| hash_znode(path, znode))
-            .chain(self.sessions.iter().map(|(id, session)| hash_session(*id, session)))
-            .chain(self.origins.iter().copied().map(hash_origin))
+            .chain(self.sessions().map(|(id, session)| hash_session(id, session)))
             .chain(
                 self.results
                     .iter_after(Zxid(0))
                     .map(|(zxid, stored)| stored.recomputed_hash(*zxid)),
             )
-            .chain(
-                self.keys.deleted(Bound::Unbounded).map(|(zxid, key)| hash_deleted_key(*zxid, key)),
-            )
+            .chain([self.origins.recomputed_hash(), self.keys.recomputed_hash()])
             .chain(self.watch_history.hashes())
             .sum();
         self.digest_with(sum)
@@ -50,15 +41,22 @@ impl Tree {
 
     /// Combines the sum of the record hashes with the tree's scalar fields.
     fn digest_with(&self, sum: RecordHash) -> Digest {
-        let TxnTime { wall_ms, cluster_ms } = self.time;
-        let hash = hash_fields([4, sum.0, self.zxid.0, wall_ms, cluster_ms, self.sessions_opened]);
+        let TxnTime { wall_ms, cluster_ms } = self.time();
+        let hash = hash_fields([
+            4,
+            sum.0,
+            self.zxid().0,
+            wall_ms,
+            cluster_ms,
+            self.store.sessions_opened(),
+        ]);
 
         // The first release had no feature level, so level 0 must not affect the digest.
         let hash =
             if self.level == 0 { hash } else { hash_fields([5, hash, u64::from(self.level)]) };
 
         // Nor must a horizon that has never moved.
-        let horizon = self.results.horizon;
+        let horizon = self.results.horizon();
         let hash = if horizon == ResultHorizon::default() {
             hash
         } else {

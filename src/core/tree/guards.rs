@@ -114,7 +114,7 @@ impl Tree {
     /// Checks whether `txn`, which has no stored result, may still be attempted.
     pub(super) fn check_not_late(&self, txn: &Txn) -> Result<(), Failure> {
         // This comes first, because any other failure would claim that no copy was applied.
-        let forgotten = self.results.horizon.zxid;
+        let forgotten = self.results.horizon().zxid;
         let may_be_forgotten = |guard| matches!(guard, Guard::SentAfter(zxid) if zxid < forgotten);
         if txn.idempotency_key.is_some() && self.guards(txn).any(may_be_forgotten) {
             return Err(Guard::KEY_FORGOTTEN);

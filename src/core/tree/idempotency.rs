@@ -127,8 +127,10 @@ pub(super) struct Results {
     responses: OrdSet<(u64, Zxid)>,
 
     /// The total encoded size of the results.
-    pub(super) bytes: u64,
-    pub(super) horizon: ResultHorizon,
+    bytes: u64,
+    horizon: ResultHorizon,
+    /// The sum of the hashes of the results.
+    rolling_hash: RecordHash,
 }
 
 impl Results {
@@ -158,7 +160,6 @@ impl Results {
     }
 
     /// Stores the result of a transaction and evicts the oldest results if a limit is exceeded.
-    /// Returns the amount to add to the rolling hash.
     ///
     /// `cluster_ms` is `None` before [`Feature::Guards`]. The horizon then stays where it is.
     pub(super) fn insert(
@@ -168,7 +169,7 @@ impl Results {
         session: SessionId,
         key: &str,
         result: &Result<Reply, Failure>,
-    ) -> RecordHash {
+    ) {
         debug_assert!(
             self.last_zxid().is_none_or(|last| last < zxid),
             "results must be stored in zxid order"
@@ -183,7 +184,7 @@ impl Results {
             hash: hash_result(&encoded, cluster_ms.unwrap_or(0)),
             bytes: encoded.len() as u64,
         };
-        let mut hash_delta = stored.hash;
+        self.rolling_hash += stored.hash;
         self.bytes += stored.bytes;
         self.by_key.insert(stored.lookup_key(), zxid);
         if let Some((request, _)) = stored.response() {
@@ -194,7 +195,7 @@ impl Results {
         while self.by_zxid.len() > results_max() || self.bytes > IDEMPOTENCY_BYTES_MAX as u64 {
             let Some(&(oldest, _)) = self.by_zxid.get_min() else { break };
             if let Some(evicted) = self.by_zxid.remove(&oldest) {
-                hash_delta -= evicted.hash;
+                self.rolling_hash -= evicted.hash;
                 self.bytes -= evicted.bytes;
                 self.by_key.remove(&evicted.lookup_key());
                 if let Some((request, _)) = evicted.response() {
@@ -213,7 +214,6 @@ impl Results {
             self.by_zxid.len(),
             "each key must have exactly one result"
         );
-        hash_delta
     }
 
     /// Iterates over the results after `zxid`, oldest first.
@@ -228,6 +228,24 @@ impl Results {
     pub(super) fn len(&self) -> usize {
         self.by_zxid.len()
     }
+
+    /// Returns the total encoded size of the results.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn horizon(&self) -> ResultHorizon {
+        self.horizon
+    }
+
+    /// Sets the horizon to the one in a snapshot.
+    pub(super) fn load_horizon(&mut self, horizon: ResultHorizon) {
+        self.horizon = horizon;
+    }
+
+    pub(super) fn rolling_hash(&self) -> RecordHash {
+        self.rolling_hash
+    }
 }
 
 impl Tree {
@@ -235,7 +253,7 @@ impl Tree {
     pub(super) fn start_result_horizon(&mut self) {
         let newest = self.results.by_zxid.get_max();
         if self.has(Feature::Guards) && newest.is_some_and(|(_, stored)| stored.cluster_ms == 0) {
-            self.results.horizon.cluster_ms = self.time.cluster_ms;
+            self.results.horizon.cluster_ms = self.cluster_ms();
         }
     }
 
@@ -304,8 +322,8 @@ mod tests {
         }
     }
 
-    fn insert(results: &mut Results, n: u64, reply: Reply) -> RecordHash {
-        results.insert(Zxid(n), Some(n), SessionId(1), &n.to_string(), &Ok(reply))
+    fn insert(results: &mut Results, n: u64, reply: Reply) {
+        results.insert(Zxid(n), Some(n), SessionId(1), &n.to_string(), &Ok(reply));
     }
 
     /// Returns the stored keys, and asserts that the two indexes agree.
@@ -322,7 +340,9 @@ mod tests {
         let count = IDEMPOTENCY_RESULTS_MAX as u64 + 3;
         assert_eq!(results.get(SessionId(1), ""), None);
 
-        let sum: RecordHash = (1..=count).map(|n| insert(&mut results, n, Reply::Deleted)).sum();
+        for n in 1..=count {
+            insert(&mut results, n, Reply::Deleted);
+        }
         assert_eq!(keys(&results, count), Vec::from_iter(4..=count));
 
         let has = |session, key| results.get(SessionId(session), key).is_some();
@@ -330,7 +350,7 @@ mod tests {
 
         let hashes =
             results.iter_after(Zxid(0)).map(|(zxid, stored)| stored.recomputed_hash(*zxid));
-        assert_eq!(sum, hashes.sum::<RecordHash>());
+        assert_eq!(results.rolling_hash(), hashes.sum::<RecordHash>());
     }
 
     #[test]

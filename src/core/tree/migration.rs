@@ -15,7 +15,7 @@ impl Tree {
             return Err(Code::BadArguments);
         }
 
-        self.zxid = self.zxid.max(to);
+        self.store.raise_zxid(to);
         Ok(Reply::Checked)
     }
 
@@ -26,16 +26,13 @@ impl Tree {
     pub(super) fn raise_version(&mut self, path: &ZnodePath, to: i32) -> Result<Reply, Code> {
         let znode = self.require_znode(path)?;
         // Clients use -1 to mean "any version", so no znode may have it.
-        if znode.mzxid != self.zxid || to == -1 {
+        if znode.mzxid != self.zxid() || to == -1 {
             return Err(Code::BadArguments);
         }
 
         // A negative version has wrapped around, and is higher than all positive ones.
         if znode.version.cast_unsigned() < to.cast_unsigned() {
-            self.update(path.as_str(), |znode| znode.version = to);
-            if let Some(event) = self.events.iter_mut().rfind(|event| event.path == *path) {
-                event.stat.version = to;
-            }
+            self.store.set_version(path, to);
         }
         Ok(Reply::Checked)
     }

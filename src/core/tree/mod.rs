@@ -99,10 +99,12 @@ mod digest;
 mod discovery;
 mod etcd;
 mod guards;
+mod hooks;
 mod idempotency;
 mod legacy;
 mod migration;
 mod mode;
+mod origins;
 mod permissions;
 mod policies;
 mod read;
@@ -119,15 +121,10 @@ mod znodes;
 use std::fmt;
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
-
 use crate::access::Access;
-use crate::identity::ClientNetwork;
 use crate::limits::SESSIONS_MAX;
 use crate::policy::Policies;
-use crate::types::{
-    Acl, Data, Event, FeatureLevel, Origin, Perms, SessionId, TxnTime, ZnodePath, Zxid,
-};
+use crate::types::{Acl, FeatureLevel, Perms, ZnodePath, Zxid};
 
 pub use crate::identity::permits;
 pub use crate::policy::verdict::{ExpiryDecision, ProtectionState};
@@ -150,11 +147,11 @@ pub use mode::ModeImpact;
 pub use permissions::past::{PastValue, Replay};
 pub use permissions::visibility::Visibility;
 pub use permissions::withheld::notified_until;
-pub use sessions::Session;
 pub use snapshot::load::{Loader, SnapshotError};
 pub use snapshot::write::SnapshotWriter;
 #[cfg(any(test, feature = "testing"))]
 pub use store::looked_up;
+pub use store::session::Session;
 pub use store::znode::{Lifetime, Znode};
 pub use znodes::quota::{Quota, QuotaLimits};
 pub use znodes::size::WritePriority;
@@ -164,10 +161,9 @@ use etcd::keys::KeyIndex;
 use etcd::watch_history::WatchHistory;
 use idempotency::Results;
 use mode::Settings;
-use store::acl_table::{self, AclTable};
-use store::digest::RecordHash;
+use origins::Origins;
+use store::Store;
 use store::path_table::PathTable;
-use store::znode::DeletionTime;
 use znodes::quota::Quotas;
 use znodes::record_counts::RecordCounts;
 
@@ -179,17 +175,14 @@ const CONFIG: &str = "/zookeeper/config";
 /// The replicated state at one zxid. Cloning is O(1).
 #[derive(Clone)]
 pub struct Tree {
-    nodes: PathTable<Arc<Znode>>,
-    sessions: OrdMap<SessionId, Arc<Session>>,
-    /// The number of sessions per client network, for sessions whose source address is known.
-    /// Derived from `sessions`.
-    sessions_by_site: OrdMap<ClientNetwork, usize>,
-    /// The origin of the last accepted transaction from each node, sorted by node id.
-    origins: Vec<Origin>,
-
+    store: Store,
+    origins: Origins,
     /// The stored results of transactions with idempotency keys.
     results: Results,
-    acls: AclTable,
+    /// The active feature level. See [`Feature`](crate::types::Feature).
+    level: FeatureLevel,
+    settings: Settings,
+
     /// Derived from the znodes under `/zookeeper/quota` and the subtrees that they limit.
     quotas: Quotas,
     /// Derived from the znodes under `/roost/policies`.
@@ -206,32 +199,9 @@ pub struct Tree {
     record_counts: RecordCounts,
     /// See [`Tree::last_indirect_change`]. Replicas may differ in this field.
     last_indirect_change: Zxid,
-    /// The znodes with much data or many children.
-    large: OrdSet<ZnodePath>,
     keys: KeyIndex,
     consul: ConsulIndex,
     watch_history: WatchHistory,
-    /// Childless container and TTL znodes, ordered by the time at which they can be deleted.
-    due: OrdSet<(DeletionTime, ZnodePath)>,
-    zxid: Zxid,
-    /// The active feature level. See [`Feature`].
-    level: FeatureLevel,
-    settings: Settings,
-    /// The session counter, which supplies the low bits of the most recent session id.
-    sessions_opened: u64,
-    /// The session limit. This is [`SESSIONS_MAX`] except in tests.
-    sessions_max: usize,
-    time: TxnTime,
-    /// The sum of the hashes of all records, updated with every change. The digest is based on it.
-    rolling_hash: RecordHash,
-
-    /// The total size of all paths and data.
-    data_bytes: u64,
-
-    /// The number of ephemeral znodes.
-    ephemerals: u64,
-    /// The events of the transaction that is being applied.
-    events: Vec<Event>,
 }
 
 impl fmt::Debug for Tree {
@@ -242,7 +212,7 @@ impl fmt::Debug for Tree {
         write!(
             f,
             "Tree at zxid {}: {znodes} znodes, {sessions} sessions, digest {}",
-            self.zxid,
+            self.zxid(),
             self.digest()
         )
     }
@@ -260,24 +230,13 @@ impl Tree {
     /// As in ZooKeeper, their parents do not count them as created, so `/` starts with cversion -1
     /// and `/zookeeper` with -2.
     pub fn new() -> Tree {
-        let mut tree = Tree::empty();
-        for path in BUILT_IN {
-            let path = ZnodePath::parse(path).expect("the built-in paths are valid");
-            let acl = match path.as_str() {
-                CONFIG => vec![Acl::everyone(Perms::READ)],
-                _ => Vec::new(),
-            };
-            let acl = acl_table::intern(&mut tree.acls, acl);
-            let data = Some(Data::new(&[]));
-            tree.link(&path, Znode { data, acl, ..Znode::default() }, false);
-        }
-        tree
+        Tree::initial(SESSIONS_MAX)
     }
 
     /// Like [`Tree::new`], but with a session limit other than [`SESSIONS_MAX`].
     #[cfg(any(test, feature = "testing"))]
     pub fn with_session_limit(sessions_max: usize) -> Tree {
-        Tree { sessions_max, ..Tree::new() }
+        Tree::initial(sessions_max)
     }
 
     /// Returns the same state at the latest feature level.
@@ -288,15 +247,25 @@ impl Tree {
         tree
     }
 
+    fn initial(sessions_max: usize) -> Tree {
+        let mut tree = Tree::empty(sessions_max);
+        for path in BUILT_IN {
+            let path = ZnodePath::parse(path).expect("the built-in paths are valid");
+            let acl = match path.as_str() {
+                CONFIG => vec![Acl::everyone(Perms::READ)],
+                _ => Vec::new(),
+            };
+            tree.create_built_in(&path, acl);
+        }
+        tree
+    }
+
     /// Creates a tree with no znodes at all, not even the root.
-    fn empty() -> Tree {
+    fn empty(sessions_max: usize) -> Tree {
         Tree {
-            nodes: PathTable::default(),
-            sessions: OrdMap::new(),
-            sessions_by_site: OrdMap::new(),
-            origins: Vec::new(),
+            store: Store::new(sessions_max),
+            origins: Origins::default(),
             results: Results::default(),
-            acls: AclTable::default(),
             quotas: Quotas::new(),
             policies: Policies::default(),
             access: Access::default(),
@@ -306,21 +275,11 @@ impl Tree {
             services: Services::default(),
             record_counts: RecordCounts::default(),
             last_indirect_change: Zxid(0),
-            large: OrdSet::new(),
             keys: KeyIndex::default(),
             consul: ConsulIndex::default(),
             watch_history: WatchHistory::default(),
-            due: OrdSet::new(),
-            zxid: Zxid(0),
             level: 0,
             settings: Settings::default(),
-            sessions_opened: 0,
-            sessions_max: SESSIONS_MAX,
-            time: TxnTime::default(),
-            rolling_hash: RecordHash::default(),
-            data_bytes: 0,
-            ephemerals: 0,
-            events: Vec::new(),
         }
     }
 }

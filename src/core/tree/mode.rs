@@ -169,9 +169,8 @@ impl Tree {
 
         // A client that is disconnected now compares `pzxid` to find out whether it has missed a
         // change to the children.
-        let zxid = self.zxid;
         for service in self.curator_view_changes(&before, true) {
-            self.update(service.as_str(), |znode| znode.child_state_mut().pzxid = zxid);
+            self.store.touch_children(service.as_str(), false);
             self.advance_list_revision(service.as_str());
         }
         Ok(Reply::Checked)
@@ -184,7 +183,7 @@ impl Tree {
             policy::parse_path(path.as_str()).is_some_and(|(kind, _)| kind == Kind::Liveness)
         };
 
-        if self.events.iter().any(|event| is_liveness_policy(&event.path))
+        if self.store.events().iter().any(|event| is_liveness_policy(&event.path))
             && self.has(Feature::Modes)
         {
             self.revive_unprobed();

@@ -84,7 +84,7 @@ impl Tree {
     /// Tells the policies whether a site is linked, if `path` is the record of a link.
     fn reload_link(&mut self, path: &ZnodePath) {
         if path.as_str().starts_with(LINKS) && path.parent_str() == Some(LINKS) {
-            self.policies.set_linked(path.name(), self.nodes.get(path.as_str()).is_some());
+            self.policies.set_linked(path.name(), self.store.znodes().get(path.as_str()).is_some());
         }
     }
 
@@ -161,12 +161,12 @@ impl Tree {
     /// Updates the permissions after the znode at `path` was created, changed or deleted.
     pub(super) fn on_access_change(&mut self, path: &ZnodePath) {
         if access::is_block_path(path.as_str()) {
-            let data = self.nodes.get(path.as_str()).and_then(|znode| znode.data());
+            let data = self.store.znodes().get(path.as_str()).and_then(|znode| znode.data());
             return self.access.apply_block(path.as_str(), data.map(|data| &data[..]));
         }
 
         let Some(place) = access::classify_path(path.as_str()) else { return };
-        let znode = self.nodes.get(path.as_str()).cloned();
+        let znode = self.store.znodes().get(path.as_str()).cloned();
         let record = znode.as_ref().map(|znode| Record {
             data: znode.data().map_or(&[][..], |data| data),
             created: znode.czxid,

@@ -18,9 +18,7 @@ use crate::types::{
 impl Tree {
     /// Returns the znode at `path`, or `None` if it does not exist or the path is invalid.
     pub fn get(&self, path: &str) -> Option<&Arc<Znode>> {
-        #[cfg(any(test, feature = "testing"))]
-        looked_up::count();
-        self.nodes.get(path)
+        self.store.get(path)
     }
 
     /// Returns the znode at `path` if the client may read it. Follows ZooKeeper's
@@ -109,18 +107,18 @@ impl Tree {
 
     /// Returns the session `id`, or `None` if it does not exist or has ended.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
-        self.sessions.get(&id).map(Arc::as_ref)
+        self.store.sessions().get(&id).map(Arc::as_ref)
     }
 
     /// Iterates over the live sessions in order of id.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, &Session)> {
-        self.sessions.iter().map(|(id, session)| (*id, session.as_ref()))
+        self.store.sessions().iter().map(|(id, session)| (*id, session.as_ref()))
     }
 
     /// Iterates over the live sessions after `id`, in order of id. Finding the first one takes
     /// O(log n).
     pub fn sessions_after(&self, id: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
-        let later = self.sessions.range((Bound::Excluded(id), Bound::Unbounded));
+        let later = self.store.sessions().range((Bound::Excluded(id), Bound::Unbounded));
         later.map(|(id, session)| (*id, session.as_ref()))
     }
 
@@ -133,7 +131,7 @@ impl Tree {
     /// Iterates over the znodes under `path` in depth-first order, with parents before children and
     /// siblings ordered by name. The iterator is lazy, and each step takes O(depth · log n).
     pub fn descendants(&self, path: &str) -> impl Iterator<Item = (&ZnodePath, &Arc<Znode>)> {
-        let root = self.nodes.get_key_value(path).map(|(root, _)| root);
+        let root = self.store.znodes().get_key_value(path).map(|(root, _)| root);
         root.into_iter().flat_map(move |root| self.descendants_after(root.as_str(), root))
     }
 
@@ -144,12 +142,12 @@ impl Tree {
         path: &str,
         mut after: &'a ZnodePath,
     ) -> impl Iterator<Item = (&'a ZnodePath, &'a Arc<Znode>)> {
-        let root = self.nodes.get_key_value(path).map(|(root, _)| root);
+        let root = self.store.znodes().get_key_value(path).map(|(root, _)| root);
         std::iter::from_fn(move || {
             #[cfg(any(test, feature = "testing"))]
             looked_up::count();
             after = self.next_in_preorder(root?, after)?;
-            self.nodes.get_key_value(after.as_str())
+            self.store.znodes().get_key_value(after.as_str())
         })
     }
 
@@ -160,7 +158,7 @@ impl Tree {
 
     /// Like [`Tree::descendants`], but starts with the znode at `path` itself.
     pub fn subtree(&self, path: &str) -> impl Iterator<Item = (&ZnodePath, &Arc<Znode>)> {
-        self.nodes.get_key_value(path).into_iter().chain(self.descendants(path))
+        self.store.znodes().get_key_value(path).into_iter().chain(self.descendants(path))
     }
 
     /// Returns the path that follows `after` in a depth-first walk of the subtree at `root`.
@@ -170,7 +168,8 @@ impl Tree {
         root: &ZnodePath,
         after: &ZnodePath,
     ) -> Option<&ZnodePath> {
-        let first_child = self.nodes.get(after.as_str()).and_then(|znode| znode.children().next());
+        let first_child =
+            self.store.znodes().get(after.as_str()).and_then(|znode| znode.children().next());
         if first_child.is_some() {
             return first_child;
         }
@@ -181,7 +180,7 @@ impl Tree {
             if current == root.as_str() {
                 return None;
             }
-            let parent_znode = self.nodes.get(parent);
+            let parent_znode = self.store.znodes().get(parent);
             if let Some(sibling) =
                 parent_znode.and_then(|znode| znode.children_after(current).next())
             {
@@ -202,12 +201,12 @@ impl Tree {
         &'a self,
         earlier: &'a Tree,
     ) -> Option<impl Iterator<Item = &'a ZnodePath>> {
-        self.nodes.changed_since(&earlier.nodes)
+        self.store.znodes().changed_since(earlier.store.znodes())
     }
 
     /// Returns the zxid of the latest transaction.
     pub fn zxid(&self) -> Zxid {
-        self.zxid
+        self.store.zxid()
     }
 
     /// Returns the feature level, which determines the replicated rules.
@@ -222,7 +221,7 @@ impl Tree {
 
     /// Returns the time of the latest transaction.
     pub fn time(&self) -> TxnTime {
-        self.time
+        self.store.time()
     }
 
     /// Returns whether the length of `path` is allowed at the active feature level.
@@ -232,34 +231,34 @@ impl Tree {
 
     /// Returns the cluster clock at the latest transaction, in milliseconds.
     pub fn cluster_ms(&self) -> u64 {
-        self.time.cluster_ms
+        self.store.time().cluster_ms
     }
 
     /// Returns the leader's wall clock at the latest transaction, in milliseconds since the Unix
     /// epoch.
     pub fn wall_ms(&self) -> u64 {
-        self.time.wall_ms
+        self.store.time().wall_ms
     }
 
     /// Returns the number of znodes, including the built-in ones.
     pub fn znode_count(&self) -> usize {
-        self.nodes.len()
+        self.store.znodes().len()
     }
 
     /// Returns the number of ephemeral znodes.
     pub fn ephemeral_count(&self) -> u64 {
-        self.ephemerals
+        self.store.ephemeral_count()
     }
 
     /// Returns the number of live sessions.
     pub fn session_count(&self) -> usize {
-        self.sessions.len()
+        self.store.sessions().len()
     }
 
     /// Returns the total size of all paths and data, like ZooKeeper's
     /// `DataTree.approximateDataSize`.
     pub fn data_bytes(&self) -> u64 {
-        self.data_bytes
+        self.store.data_bytes()
     }
 
     /// Counts the znodes under `path` that a client with `authority` can discover. Takes time
@@ -293,13 +292,12 @@ impl Tree {
 
     /// Returns the incarnation and the last accepted sequence number of `node`.
     pub fn origin_last(&self, node: NodeId) -> Option<(u64, u64)> {
-        let index = self.origins.binary_search_by_key(&node, |origin| origin.node).ok()?;
-        let last = self.origins[index];
+        let last = self.origins.get(node)?;
         Some((last.incarnation, last.seq))
     }
 
     /// Returns the highest id of a node that has submitted a transaction, or 0 if none has.
     pub fn highest_origin(&self) -> NodeId {
-        self.origins.last().map_or(0, |origin| origin.node)
+        self.origins.as_slice().last().map_or(0, |origin| origin.node)
     }
 }

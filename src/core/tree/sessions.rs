@@ -1,17 +1,13 @@
 use core::net::IpAddr;
 
-use super::Tree;
 use super::snapshot::restore::AWAITING;
-use super::store::path_set::PathSet;
+use super::{Session, Tree};
 use crate::identity::{ClientNetwork, client_address};
 use crate::limits::is_within_share;
 use crate::types::{
-    Code, Failure, Feature, NodeId, Owner, Password, Reply, SESSION_COUNTER_BITS,
-    SESSION_NODE_SHIFT, SessionId, Txn, ZnodePath,
+    Code, Failure, Feature, NodeId, Owner, Password, Reply, SESSION_NODE_SHIFT, SessionId, Txn,
+    ZnodePath,
 };
-/// The maximum value of the session counter.
-pub(super) const SESSIONS_OPENED_MAX: u64 = (1 << SESSION_COUNTER_BITS) - 1;
-
 /// Clusters that are created 1 ms apart start their session counters this far apart. No cluster
 /// opens sessions that fast, so it never reaches the ids of a cluster that was created later.
 const SESSION_NUMBERS_PER_MS: u64 = 256;
@@ -19,51 +15,6 @@ const SESSION_NUMBERS_PER_MS: u64 = 256;
 /// counter to grow, and stays clear of restored clusters, which continue from the time in
 /// microseconds since the Unix epoch.
 const FIRST_SESSION_NUMBER_MAX: u64 = 1 << 50;
-
-/// The replicated part of a live session. The time of its last heartbeat is not replicated.
-#[derive(Clone, Debug)]
-pub struct Session {
-    pub(super) timeout_ms: u32,
-    pub(super) password: Password,
-    pub(super) owner: Option<Owner>,
-    /// The address from which the session was opened or last resumed. Unknown before
-    /// [`Feature::DeadPrograms`].
-    pub(super) source: Option<IpAddr>,
-    pub(super) ephemerals: PathSet,
-}
-
-impl Session {
-    /// Returns the negotiated timeout.
-    pub fn timeout_ms(&self) -> u32 {
-        self.timeout_ms
-    }
-
-    /// Returns the secret with which a client proves that it owns the session.
-    pub fn password(&self) -> &Password {
-        &self.password
-    }
-
-    /// Returns the connection that may write on behalf of the session, or `None` if any connection
-    /// may.
-    pub fn owner(&self) -> Option<Owner> {
-        self.owner
-    }
-
-    /// Returns the client's address, if it is known.
-    pub fn source(&self) -> Option<IpAddr> {
-        self.source
-    }
-
-    /// Iterates over the session's ephemeral znodes in path order.
-    pub fn ephemerals(&self) -> impl Iterator<Item = &ZnodePath> {
-        self.ephemerals.iter()
-    }
-
-    /// Returns the number of ephemeral znodes that the session owns.
-    pub fn num_ephemerals(&self) -> usize {
-        self.ephemerals.len()
-    }
-}
 
 impl Tree {
     /// Checks that a transaction may act for session `id`. The session must be alive and must not
@@ -73,7 +24,7 @@ impl Tree {
             return Ok(());
         }
 
-        let session = self.sessions.get(&id).ok_or(Code::SessionExpired)?;
+        let session = self.store.sessions().get(&id).ok_or(Code::SessionExpired)?;
         if session.owner.is_some() && session.owner != owner {
             return Err(Code::SessionMoved);
         }
@@ -89,9 +40,11 @@ impl Tree {
         owner: Option<Owner>,
     ) -> Result<Reply, Code> {
         let session =
-            SessionId(high_byte(node) << SESSION_NODE_SHIFT | self.next_session_number()?);
+            SessionId(high_byte(node) << SESSION_NODE_SHIFT | self.store.next_session_number()?);
         debug_assert!(!session.is_lease(), "{session} must not look like a lease");
-        Ok(self.add_session(session, timeout_ms, password, owner))
+
+        self.store.add_session(session, timeout_ms, password, owner);
+        Ok(Reply::Session { session, timeout_ms })
     }
 
     /// Advances the session counter to a range that other clusters do not use.
@@ -99,35 +52,8 @@ impl Tree {
     /// A lease has no password, so a client that outlives its cluster could otherwise renew or
     /// revoke another client's lease.
     pub(super) fn seed_session_numbers(&mut self) {
-        let seed =
-            self.time.wall_ms.wrapping_mul(SESSION_NUMBERS_PER_MS) % FIRST_SESSION_NUMBER_MAX;
-        self.sessions_opened = self.sessions_opened.max(seed);
-    }
-
-    /// Allocates the number for a new session. Fails with `QuotaExceeded` if there are too many
-    /// sessions or the counter is exhausted.
-    pub(super) fn next_session_number(&mut self) -> Result<u64, Code> {
-        if self.sessions.len() >= self.sessions_max || self.sessions_opened >= SESSIONS_OPENED_MAX {
-            return Err(Code::QuotaExceeded);
-        }
-
-        self.sessions_opened += 1;
-        Ok(self.sessions_opened)
-    }
-
-    pub(super) fn add_session(
-        &mut self,
-        session: SessionId,
-        timeout_ms: u32,
-        password: Password,
-        owner: Option<Owner>,
-    ) -> Reply {
-        debug_assert!(!self.sessions.contains_key(&session), "the id {session} must be unused");
-
-        let ephemerals = PathSet::default();
-        let record = Session { timeout_ms, password, owner, source: None, ephemerals };
-        self.put_session(session, record);
-        Reply::Session { session, timeout_ms }
+        let seed = self.wall_ms().wrapping_mul(SESSION_NUMBERS_PER_MS) % FIRST_SESSION_NUMBER_MAX;
+        self.store.raise_session_counter(seed);
     }
 
     /// Returns the node that the client of `session` last used, as far as the tree knows. This is
@@ -151,7 +77,7 @@ impl Tree {
         owner: Option<Owner>,
         timeout_ms: u32,
     ) -> Result<Reply, Code> {
-        let existing = self.sessions.get(&session).ok_or(Code::SessionExpired)?;
+        let existing = self.store.sessions().get(&session).ok_or(Code::SessionExpired)?;
 
         // Compare in constant time, so that the timing does not reveal the first wrong byte.
         let difference =
@@ -160,7 +86,7 @@ impl Tree {
             return Err(Code::SessionExpired);
         }
 
-        self.update_session(session, |session| {
+        self.store.update_session(session, |session| {
             session.owner = owner;
             session.timeout_ms = timeout_ms;
         });
@@ -192,43 +118,22 @@ impl Tree {
         if let Ok(source) = client_address(&txn.authority).parse::<IpAddr>()
             && self.session(session).is_some_and(|state| state.source != Some(source))
         {
-            self.update_session(session, |session| session.source = Some(source));
-        }
-    }
-
-    /// Updates the per-network session counts when a session's address changes from `before` to
-    /// `after`.
-    pub(super) fn update_source_counts(&mut self, before: Option<IpAddr>, after: Option<IpAddr>) {
-        if before == after {
-            return;
-        }
-
-        if let Some(site) = before.map(ClientNetwork::from_ip) {
-            let count = self.sessions_by_site.remove(&site);
-            debug_assert!(count.is_some(), "a session with an address must have been counted");
-
-            let remaining = count.map_or(0, |count| count - 1);
-            if remaining > 0 {
-                self.sessions_by_site.insert(site, remaining);
-            }
-        }
-
-        if let Some(site) = after.map(ClientNetwork::from_ip) {
-            *self.sessions_by_site.entry(site).or_default() += 1;
+            self.store.update_session(session, |session| session.source = Some(source));
         }
     }
 
     /// Returns the number of sessions that were opened or last resumed from `network`.
     pub fn sessions_from(&self, network: ClientNetwork) -> usize {
-        self.sessions_by_site.get(&network).map_or(0, |count| *count)
+        self.store.sessions_from(network)
     }
 
     /// Returns whether the clients at `address` have used up their share of the sessions, although
     /// the overall limit has not been reached.
     pub fn has_share_of_sessions(&self, address: &str) -> bool {
         let used = self.sessions_from(ClientNetwork::parse_lossy(address));
-        let free = self.sessions_max.saturating_sub(self.sessions.len());
-        free > 0 && !is_within_share(used + 1, free, self.sessions_max)
+        let sessions_max = self.store.sessions_max();
+        let free = sessions_max.saturating_sub(self.session_count());
+        free > 0 && !is_within_share(used + 1, free, sessions_max)
     }
 
     /// Closes a session and deletes its ephemeral znodes, all under one zxid. The znodes are
@@ -238,7 +143,7 @@ impl Tree {
         id: SessionId,
         unless_moved_from: Option<Option<Owner>>,
     ) -> Result<Reply, Code> {
-        let session = self.sessions.get(&id).ok_or(Code::SessionExpired)?;
+        let session = self.store.sessions().get(&id).ok_or(Code::SessionExpired)?;
         if unless_moved_from.is_some_and(|expected| expected != session.owner) {
             return Err(Code::SessionMoved);
         }
@@ -253,7 +158,7 @@ impl Tree {
             self.unlink(path);
         }
 
-        self.remove_session(id);
+        self.store.remove_session(id);
         self.clear_suspect(id);
         Ok(Reply::Removed { znodes: paths.len() as u32 })
     }
@@ -273,7 +178,6 @@ fn high_byte(node: NodeId) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::high_byte;
-    use crate::identity::address_identity;
     use crate::tree::Tree;
     use crate::tree::testing::via_snapshot;
     use crate::types::{
@@ -292,26 +196,6 @@ mod tests {
 
         tree.close_session(session, None).unwrap();
         assert!(tree.open_session(1, 1_000, [0; 16], None).is_ok(), "one session was closed");
-    }
-
-    #[test]
-    fn one_address_gets_three_quarters_of_all_sessions() {
-        let mut tree = Tree::with_session_limit(8).with_all_features();
-        while !tree.has_share_of_sessions("10.0.0.1") {
-            let authority = vec![address_identity([10, 0, 0, 1].into())];
-            let op = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
-            tree.apply(TxnTime::default(), &Txn::new(SessionId::NONE, authority, op));
-        }
-        assert_eq!(tree.session_count(), 6);
-        assert!(!tree.has_share_of_sessions("10.0.0.2"));
-        assert_eq!(via_snapshot(&tree).sessions_by_site, tree.sessions_by_site);
-
-        let sessions: Vec<SessionId> = tree.sessions().map(|(id, _)| id).collect();
-        for session in sessions {
-            tree.close_session(session, None).unwrap();
-            assert!(!tree.has_share_of_sessions("10.0.0.1"), "one session was closed");
-        }
-        assert!(tree.sessions_by_site.is_empty());
     }
 
     #[test]

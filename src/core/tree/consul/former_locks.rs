@@ -24,7 +24,11 @@ impl Tree {
 
         let details = serde_json::from_slice::<KeyDetails>(znode.bytes().unwrap_or_default());
         if details.is_ok_and(|details| details.lock_index > 0) {
-            self.record_history(DeletedLocks, Data::new(key.as_str().as_bytes()), self.zxid);
+            self.watch_history.record(
+                DeletedLocks,
+                Data::new(key.as_str().as_bytes()),
+                self.zxid(),
+            );
         }
     }
 }

@@ -36,7 +36,7 @@ impl Tree {
         }
 
         if path.as_str().starts_with(CONSUL_KEYS) {
-            self.consul.last_key_change = self.zxid;
+            self.consul.last_key_change = self.zxid();
         } else if path.parent_str() == Some(CONSUL_SESSIONS) {
             for tie in before.into_iter().flat_map(read_ties) {
                 self.consul.ties.remove(&IndexedTie { target: tie.target, record: path.clone() });

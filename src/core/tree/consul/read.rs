@@ -118,7 +118,9 @@ impl Tree {
 
         if let Some(folder) = folder.and_then(|folder| self.get(folder.as_str())) {
             for start in consul_path_prefixes(prefix) {
-                children.extend(self.nodes.get_key_value(start.as_str()).map(|(path, _)| path));
+                children.extend(
+                    self.store.znodes().get_key_value(start.as_str()).map(|(path, _)| path),
+                );
                 let longer = folder.children_after(&start);
                 children.extend(longer.take_while(|child| child.as_str().starts_with(&start)));
             }

@@ -133,12 +133,12 @@ impl Tree {
     pub(in crate::tree) fn has_lock_delay(&self, key: &str) -> bool {
         let record = delay_path(key).and_then(|path| self.get(path.as_str()));
         let due = record.and_then(|record| record.due());
-        matches!(due, Some(DeletionTime::At(due_ms)) if due_ms > self.time.cluster_ms)
+        matches!(due, Some(DeletionTime::At(due_ms)) if due_ms > self.cluster_ms())
     }
 
     fn start_lock_delay(&mut self, key: &str, ttl_ms: u64) {
         let Some(path) = delay_path(key) else { return };
-        let lifetime = Lifetime::Ttl { ttl_ms, renewed_ms: self.time.cluster_ms };
+        let lifetime = Lifetime::Ttl { ttl_ms, renewed_ms: self.cluster_ms() };
 
         // The record of an earlier delay may not have been reaped yet, and has another TTL.
         if self.replace_data(&path, None, Some(lifetime)).is_err() {

@@ -80,8 +80,8 @@ impl Tree {
         }
 
         // Iterate by index, because closing a session appends more events.
-        for index in 0..self.events.len() {
-            let path = &self.events[index].path;
+        for index in 0..self.store.events().len() {
+            let path = &self.store.events()[index].path;
             let target = health_record_target(path.as_str()).unwrap_or_else(|| path.clone());
 
             let is_broken = |tie: &SessionTie| tie.target == target && !self.is_tie_intact(tie);

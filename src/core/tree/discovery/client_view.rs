@@ -204,7 +204,7 @@ impl Tree {
 
             // An instance that a Curator client has registered under the same id stays.
             let is_shown = self.get(path.as_str()).is_none();
-            is_shown.then(|| Event { path, ..shown_in.build_event(kind, provider, znode) })
+            is_shown.then(|| Event { path, ..shown_in.store.build_event(kind, provider, znode) })
         });
         events.collect()
     }

@@ -16,7 +16,7 @@ impl Tree {
         candidates: &[(ZnodePath, Zxid)],
     ) -> Result<Reply, Code> {
         // Check all candidates first, so that a rejection changes nothing.
-        let mut paths = Vec::with_capacity(candidates.len().min(self.nodes.len()));
+        let mut paths = Vec::with_capacity(candidates.len().min(self.store.znodes().len()));
         for (path, czxid) in candidates {
             if BUILT_IN.contains(&path.as_str()) {
                 return Err(Code::BadArguments);
@@ -73,7 +73,7 @@ impl Tree {
 
         // A tombstone for the exact path blocks any kind of znode.
         if let Ok(by_path) = Tombstone::Path(path.clone()).path()
-            && let Some((tombstone, _)) = self.nodes.get_key_value(by_path.as_str())
+            && let Some((tombstone, _)) = self.store.znodes().get_key_value(by_path.as_str())
         {
             return Some(tombstone);
         }

@@ -182,7 +182,7 @@ impl Tree {
     pub(in crate::tree) fn make_folder_permanent(&mut self, path: &ZnodePath) {
         let lifetime = self.get(path.as_str()).map(|znode| znode.lifetime);
         if matches!(lifetime, Some(Lifetime::Folder { .. })) {
-            self.update(path.as_str(), |znode| znode.lifetime = Lifetime::Persistent);
+            self.store.set_lifetime(path, Lifetime::Persistent);
         }
     }
 

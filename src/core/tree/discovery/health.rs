@@ -82,7 +82,7 @@ impl Tree {
             return Ok(Reply::Checked);
         }
 
-        let probed = self.has(Feature::DatedProbes).then_some(self.zxid.0);
+        let probed = self.has(Feature::DatedProbes).then_some(self.zxid().0);
         let finding = HealthRecord { unhealthy: !works, probed, ..current };
         let record = self.write_health_record(path, finding).ok_or(Code::BadArguments)?;
         let stat = self.get(record.as_str()).ok_or(Code::NoNode)?.stat();
@@ -143,7 +143,7 @@ impl Tree {
         absence: Absence,
     ) {
         let current = self.finding_or_default(path, czxid);
-        let finding = current.with_absence(absence, self.time.cluster_ms);
+        let finding = current.with_absence(absence, self.cluster_ms());
         if finding == current {
             return;
         }
@@ -170,9 +170,9 @@ impl Tree {
         let has_records = self.has_health_records();
 
         // Iterate by index, because writing health records appends more events.
-        for index in 0..self.events.len() {
-            let kind = self.events[index].kind;
-            let path = self.events[index].path.clone();
+        for index in 0..self.store.events().len() {
+            let kind = self.store.events()[index].kind;
+            let path = self.store.events()[index].path.clone();
 
             if path.parent_str() == Some(SUSPECTS) {
                 if let Some(session) = Suspect::session_from_path(&path) {
@@ -357,7 +357,7 @@ impl Tree {
         finding: HealthRecord,
     ) -> Option<ZnodePath> {
         let record = health_record_path(path).ok()?;
-        let first_event = self.events.len();
+        let first_event = self.store.events().len();
         if !self.put_record(&record, &finding.to_data(), Lifetime::Persistent) {
             return None;
         }
@@ -378,13 +378,16 @@ impl Tree {
         let Some(folder) = record.parent_str().and_then(|folder| self.get(folder)) else { return };
         let readers = folder.acl.clone();
 
-        let is_creation = |it: &&mut Event| it.kind == EventKind::Created && it.path == *record;
-        let Some(event) = self.events[first_event..].iter_mut().find(is_creation) else { return };
+        let is_creation = |it: &Event| it.kind == EventKind::Created && it.path == *record;
+        let Some(offset) = self.store.events()[first_event..].iter().position(is_creation) else {
+            return;
+        };
+        let index = first_event + offset;
 
         // A public event gets the readers of its instance at the end of the transaction.
-        if !permits(&event.acl, &[], Perms::READ) {
-            event.acl = readers.clone();
+        if !permits(&self.store.events()[index].acl, &[], Perms::READ) {
+            self.store.set_event_acl(index, readers.clone());
         }
-        event.parent_acl = readers;
+        self.store.set_event_parent_acl(index, readers);
     }
 }

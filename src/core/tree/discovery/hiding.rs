@@ -5,7 +5,8 @@
 //! also records what these clients need for that:
 //!
 //! - An etcd key is hidden while its instance is drained, out of service, dead or has weight 0. The
-//!   key is rewritten, which gives the change a revision and an event. See [`KeyState`].
+//!   key is rewritten, which gives the change a revision and an event. See
+//!   [`KeyState`](crate::types::KeyState).
 //! - A ZooKeeper client does not see a dead instance. The stat of its parent changes as if the
 //!   child had been deleted or created.
 //! - A provider in the textbook layout is hidden from its list while a drain or an override takes
@@ -20,8 +21,8 @@ use crate::registry::{
 use crate::system::{EFFECTS, Effect};
 use crate::tree::{ClientView, Tree, Znode};
 use crate::types::{
-    AclId, Code, Data, Event, EventKind, Feature, KeyState, KeyTransition, Reappearance, SessionId,
-    Stat, ZnodePath, is_below_keys,
+    AclId, Code, Data, Event, EventKind, Feature, Reappearance, SessionId, Stat, ZnodePath,
+    is_below_keys,
 };
 
 impl Tree {
@@ -36,7 +37,7 @@ impl Tree {
         let has_records = self.has_effects() || self.has_health_records();
 
         let mut affected = Vec::new();
-        for event in &self.events {
+        for event in self.store.events() {
             let is_hidden = event.key_transition().after.is_hidden();
             let path = if is_below_keys(event.path.as_str()) {
                 (has_records || is_hidden).then(|| event.path.clone())
@@ -106,11 +107,11 @@ impl Tree {
         }
 
         if must_hide {
-            state.hidden_at = Some(self.zxid);
+            state.hidden_at = Some(self.zxid());
         } else {
             let version = self.get(path.as_str()).map_or(0, |znode| znode.version);
             state.hidden_at = None;
-            state.reappearance = Some(Reappearance { zxid: self.zxid, version });
+            state.reappearance = Some(Reappearance { zxid: self.zxid(), version });
         }
         self.set_key_state(path, state);
     }
@@ -118,34 +119,13 @@ impl Tree {
     /// Rewrites a key with its current value, unless this transaction has already written it. In
     /// etcd, a key changes at most once per revision.
     pub(in crate::tree) fn touch_key(&mut self, path: &ZnodePath) {
-        let Some(znode) = self.get(path.as_str()).filter(|znode| znode.mzxid != self.zxid) else {
+        let Some(znode) = self.get(path.as_str()).filter(|znode| znode.mzxid != self.zxid()) else {
             return;
         };
 
         let data = znode.data.clone();
         let result = self.replace_data(path, data, None);
         debug_assert!(result.is_ok(), "the key exists");
-    }
-
-    /// Changes the state of a key that this transaction has written, and amends the event of that
-    /// write.
-    pub(in crate::tree) fn set_key_state(&mut self, path: &ZnodePath, state: KeyState) {
-        let Some(data) = self.get(path.as_str()).map(|znode| znode.data.clone()) else { return };
-        self.update_data(path.as_str(), data, |znode| znode.key_state = Some(Arc::new(state)));
-
-        if let Some(key) = path.key() {
-            self.keys.set_hidden(key, state.is_hidden());
-        }
-
-        let event = self.events.iter_mut().rfind(|event| event.path == *path);
-        debug_assert!(
-            event.as_ref().is_some_and(|event| event.kind != EventKind::Deleted),
-            "the transaction must have written {path}"
-        );
-        if let Some(event) = event {
-            let before = event.key_transition().before;
-            event.key_states = Some(Box::new(KeyTransition { before, after: state }));
-        }
     }
 
     /// Updates the stat of a list after the instance at `path` has died or come back.
@@ -162,12 +142,7 @@ impl Tree {
 
     pub(super) fn advance_list_stat(&mut self, path: &ZnodePath, is_back: bool) {
         let Some(list) = path.parent_str() else { return };
-        let zxid = self.zxid;
-        self.update(list, |list| {
-            let child_state = list.child_state_mut();
-            child_state.pzxid = zxid;
-            child_state.created = child_state.created.wrapping_add(i32::from(is_back));
-        });
+        self.store.touch_children(list, is_back);
     }
 
     /// Like [`Tree::client_view`], for the client of `session`. To this client, the hidden

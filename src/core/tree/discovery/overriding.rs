@@ -63,7 +63,7 @@ impl Tree {
         // changed a part of it, so the operator's values must be removed first. The same applies to
         // a transaction that has just written the effect record, as the leader does below feature
         // level 5.
-        let is_new = incarnation.czxid == self.zxid;
+        let is_new = incarnation.czxid == self.zxid();
         let is_owner = incarnation.owner == Some(writer) && !self.has_written_effect(path);
         let is_import = self.has(Feature::VerbatimJson) && self.is_from_other_site(path);
         let is_mirror = || {
@@ -95,7 +95,7 @@ impl Tree {
         }
 
         let mut affected = Vec::new();
-        for event in &self.events {
+        for event in self.store.events() {
             let path = &event.path;
             if event.kind != EventKind::Deleted
                 && (is_below_keys(path.as_str()) || self.is_textbook_provider(path))
@@ -365,7 +365,7 @@ impl Tree {
     /// Returns whether the current transaction has written the effect record for `path`.
     fn has_written_effect(&self, path: &ZnodePath) -> bool {
         let record = Effect::record_path(path).ok().and_then(|record| self.get(record.as_str()));
-        record.is_some_and(|record| record.mzxid == self.zxid)
+        record.is_some_and(|record| record.mzxid == self.zxid())
     }
 
     /// Returns whether the stored registration differs from `json`. Always false for a znode that

@@ -107,7 +107,7 @@ impl Tree {
         unless_moved_from: Option<Owner>,
         reason: Silence,
     ) -> Result<Reply, Code> {
-        let session = self.sessions.get(&id).ok_or(Code::SessionExpired)?;
+        let session = self.store.sessions().get(&id).ok_or(Code::SessionExpired)?;
         if session.owner != unless_moved_from {
             return Err(Code::SessionMoved);
         }
@@ -117,7 +117,7 @@ impl Tree {
         }
 
         let stakes = self.providers_at_stake(id);
-        let now_ms = self.time.cluster_ms;
+        let now_ms = self.cluster_ms();
 
         // Providers that are known to be dead do not count towards the limit.
         let is_loss = matches!(reason, Silence::Silent | Silence::Answers);
@@ -162,11 +162,10 @@ impl Tree {
             self.record_losses(&stakes);
         }
 
-        let first_event = self.events.len();
+        let first_event = self.store.events().len();
         let reply = self.close_session(id, None)?;
-        let is_silent = !matches!(reason, Silence::Refused | Silence::Confirmed);
-        for event in &mut self.events[first_event..] {
-            event.is_silent = is_silent;
+        if !matches!(reason, Silence::Refused | Silence::Confirmed) {
+            self.store.mark_events_silent(first_event);
         }
 
         Ok(reply)
@@ -185,7 +184,7 @@ impl Tree {
         self.record_absence(&path, czxid, absence);
         self.clear_suspect(id);
 
-        match self.decide_fate(&BTreeMap::new(), id, reason, self.time.cluster_ms) {
+        match self.decide_fate(&BTreeMap::new(), id, reason, self.cluster_ms()) {
             ExpiryDecision::Stays(for_ms) => for_ms,
             _ => 0,
         }
@@ -225,7 +224,7 @@ impl Tree {
                 // A record from before the probes were turned off no longer counts.
                 let is_valid = finding.absence == Some(Absence::Silent)
                     || self.checks_liveness(path.parent_str().unwrap_or_default());
-                is_valid && finding.may_have_successor(self.time.cluster_ms, session.timeout_ms())
+                is_valid && finding.may_have_successor(self.cluster_ms(), session.timeout_ms())
             });
             may_have_successor && is_instance()
         };
@@ -321,10 +320,15 @@ impl Tree {
     pub(in crate::tree) fn recount_providers(&mut self) {
         self.providers = PathTable::default();
 
-        let paths: Vec<ZnodePath> =
-            self.sessions.values().flat_map(|session| session.ephemerals()).cloned().collect();
+        let paths: Vec<ZnodePath> = self
+            .store
+            .sessions()
+            .values()
+            .flat_map(|session| session.ephemerals())
+            .cloned()
+            .collect();
         for path in paths {
-            if let Some(znode) = self.nodes.get(path.as_str()).cloned() {
+            if let Some(znode) = self.store.znodes().get(path.as_str()).cloned() {
                 self.count_provider(&path, &znode, 1);
             }
         }
@@ -428,7 +432,7 @@ impl Tree {
     fn record_losses(&mut self, stakes: &BTreeMap<ZnodePath, u64>) {
         for (service, providers) in stakes {
             let Some((_, removal, _)) = self.policies.removal(service.as_str()) else { continue };
-            let renewed_ms = self.time.cluster_ms;
+            let renewed_ms = self.cluster_ms();
             let ttl_ms = removal.window_ms;
 
             // A service whose name is too long for a record is not protected.
@@ -511,7 +515,7 @@ mod tests {
     use crate::limits::DATA_BYTES_MAX;
     use crate::policy::{Kind, policy_path};
     use crate::tree::testing::{PASSWORD, apply_op, create, open_test_session, via_snapshot};
-    use crate::types::{CreateMode, KeyRequest, KeyTxn, Op};
+    use crate::types::{CreateMode, KeyRequest, KeyTxn, Op, TxnTime};
 
     const LIST: &str = "/services/web/providers";
 
@@ -604,12 +608,12 @@ mod tests {
         let existing = tree.get(a.as_str()).unwrap().clone();
         let data = existing.data().cloned();
         let may_replace = |tree: &Tree| tree.is_restarted(&a, &existing, data.as_ref(), other);
-        tree.time.cluster_ms = 999;
+        tree.store.advance_time(TxnTime { cluster_ms: 999, ..tree.time() });
         assert!(may_replace(&tree));
 
         // The session has outlived its timeout of 1 s without becoming suspect, so its provider is
         // alive.
-        tree.time.cluster_ms = 1_000;
+        tree.store.advance_time(TxnTime { cluster_ms: 1_000, ..tree.time() });
         assert!(!may_replace(&tree));
     }
 

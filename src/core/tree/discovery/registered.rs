@@ -41,7 +41,7 @@ impl Tree {
     /// Keeps [`Tree::last_indirect_change`] up to date after the znode at `path` has changed.
     pub(in crate::tree) fn record_indirect_change(&mut self, path: &ZnodePath) {
         if path.as_str().starts_with(EFFECTS) || path.as_str().starts_with(LINKS) {
-            self.last_indirect_change = self.zxid;
+            self.last_indirect_change = self.zxid();
         }
     }
 
@@ -240,7 +240,7 @@ impl Tree {
 mod tests {
     use super::*;
     use crate::registry::{CheckStatus, HealthCheck, LayoutKind};
-    use crate::tree::Znode;
+    use crate::tree::Lifetime;
     use crate::tree::testing::{apply_op, create, open_test_session};
     use crate::types::{CreateMode, SessionId};
 
@@ -298,8 +298,12 @@ mod tests {
             ("/roost/other", Vec::new()),
         ] {
             let data = Some(Data::new(&data));
-            let znode = Znode { data, ..Znode::default() };
-            tree.link(&ZnodePath::parse(path).unwrap(), znode, true);
+            tree.create_znode(
+                &ZnodePath::parse(path).unwrap(),
+                data,
+                Vec::new(),
+                Lifetime::Persistent,
+            );
         }
         assert_eq!(tree.last_backup(), Some(record));
 

@@ -84,7 +84,7 @@ impl Tree {
         debug_assert!(result.is_ok(), "the record exists");
 
         // A write renews a TTL, which would postpone the deadline.
-        self.update(record.as_str(), |znode| znode.lifetime = lifetime);
+        self.store.set_lifetime(&record, lifetime);
     }
 
     /// Ends the drain at the path of a znode that is about to be created with `data`, if the

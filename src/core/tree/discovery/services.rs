@@ -364,7 +364,7 @@ impl Tree {
     ) {
         let Some(parent) = path.parent_str() else { return };
         if let Some(state) = self.services.lists.get_mut(parent) {
-            state.revision = self.zxid;
+            state.revision = self.store.zxid();
             replace_stamp(state, path, before, after);
         }
     }
@@ -372,7 +372,7 @@ impl Tree {
     /// Advances the revision of the list at `path`, whose `pzxid` has changed.
     pub(in crate::tree) fn advance_list_revision(&mut self, path: &str) {
         if let Some(state) = self.services.lists.get_mut(path) {
-            state.revision = self.zxid;
+            state.revision = self.store.zxid();
         }
     }
 

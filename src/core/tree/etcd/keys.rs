@@ -1,21 +1,22 @@
 //! The index of existing and recently deleted etcd keys, and reads of their current and past state.
 
-use std::mem;
+use std::num::Wrapping;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::candidates::CandidateIndex;
 use super::txn::{KeyBudget, key_value};
 use crate::identity::permits;
 use crate::limits::{DELETED_KEYS_BYTES_MAX, DELETED_KEYS_MAX};
 use crate::tree::apply::OpClient;
-use crate::tree::store::digest::RecordHash;
-use crate::tree::{Lifetime, Tree, Znode, digest, legacy};
+use crate::tree::store::digest::{RecordHash, hash_fields};
+use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, KEYS, KeyChange, KeyProjection, KeyQuery,
-    KeyRange, KeyRequest, KeyTxn, KeyTxnReply, Perms, SessionId, Stat, ZnodePath, Zxid,
+    KeyRange, KeyRequest, KeyState, KeyTxn, KeyTxnReply, Perms, SessionId, Stat, ZnodePath, Zxid,
 };
 
 /// An index of the existing keys and the most recently deleted ones.
@@ -29,6 +30,8 @@ pub(in crate::tree) struct KeyIndex {
 
     /// The total length of the keys in `deleted`.
     pub(in crate::tree) deleted_bytes: usize,
+    /// The sum of the hashes of `deleted`.
+    rolling_hash: RecordHash,
     /// The zxid of the latest deletion of each key in `deleted`.
     last_deleted: OrdMap<Data, Zxid>,
     /// The keys in `present` that ranges leave out. Derived from their `KeyState`.
@@ -71,22 +74,22 @@ impl KeyIndex {
         self.deleted.get_min().map(|(zxid, _)| *zxid)
     }
 
-    /// Records a deleted key and evicts the oldest deletions if a limit is exceeded. Returns the
-    /// amount to add to the rolling hash.
-    pub(in crate::tree) fn add_deleted(&mut self, zxid: Zxid, key: Data) -> RecordHash {
-        let mut hash_delta = digest::hash_deleted_key(zxid, &key);
+    /// Records a deleted key and evicts the oldest deletions if a limit is exceeded.
+    pub(in crate::tree) fn add_deleted(&mut self, zxid: Zxid, key: Data) {
+        let hash = hash_deleted_key(zxid, &key);
         let bytes = key.len();
 
         self.last_deleted.insert(key.clone(), zxid);
         if self.deleted.insert((zxid, key)).is_some() {
             // The same transaction has already deleted this key once, and recreated it in between.
-            return RecordHash::default();
+            return;
         }
+        self.rolling_hash += hash;
         self.deleted_bytes += bytes;
 
         while self.deleted.len() > DELETED_KEYS_MAX || self.deleted_bytes > DELETED_KEYS_BYTES_MAX {
             let Some((zxid, key)) = self.deleted.remove_min() else { break };
-            hash_delta -= digest::hash_deleted_key(zxid, &key);
+            self.rolling_hash -= hash_deleted_key(zxid, &key);
             self.deleted_bytes -= key.len();
             if self.last_deleted.get(&key) == Some(&zxid) {
                 self.last_deleted.remove(&key);
@@ -97,7 +100,6 @@ impl KeyIndex {
             self.last_deleted.len() <= self.deleted.len(),
             "`last_deleted` must only index entries of `deleted`"
         );
-        hash_delta
     }
 
     /// Iterates over the deleted keys starting at `from`, oldest first.
@@ -107,6 +109,20 @@ impl KeyIndex {
     ) -> impl DoubleEndedIterator<Item = &(Zxid, Data)> {
         self.deleted.range((from, Bound::Unbounded))
     }
+
+    pub(in crate::tree) fn rolling_hash(&self) -> RecordHash {
+        self.rolling_hash
+    }
+
+    /// Recomputes the sum of the hashes, ignoring the cached one.
+    pub(in crate::tree) fn recomputed_hash(&self) -> RecordHash {
+        self.deleted.iter().map(|(zxid, key)| hash_deleted_key(*zxid, key)).sum()
+    }
+}
+
+/// Hashes the record of a deleted key.
+fn hash_deleted_key(zxid: Zxid, key: &[u8]) -> RecordHash {
+    Wrapping(hash_fields([7, zxid.0, xxh3_64(key)]))
 }
 
 impl Tree {
@@ -122,23 +138,32 @@ impl Tree {
         self.keys.present.remove(&key);
         self.keys.set_hidden(key.clone(), false);
         if self.has(Feature::Keys) {
-            self.rolling_hash += self.keys.add_deleted(self.zxid, key);
+            self.keys.add_deleted(self.zxid(), key);
+        }
+    }
+
+    /// Changes the state of a key that this transaction has written, and amends the event of that
+    /// write.
+    pub(in crate::tree) fn set_key_state(&mut self, path: &ZnodePath, state: KeyState) {
+        if self.replace_key_state(path, state)
+            && let Some(key) = path.key()
+        {
+            self.keys.set_hidden(key, state.is_hidden());
         }
     }
 
     /// Starts tracking deleted keys once the feature is active.
     pub(in crate::tree) fn begin_deleted_keys(&mut self) {
         if self.has(Feature::Keys) && self.keys.complete_after().is_none() {
-            self.rolling_hash += self.keys.add_deleted(self.zxid, Data::new(&[]));
+            self.keys.add_deleted(self.zxid(), Data::new(&[]));
         }
     }
 
     /// Restarts the list of deleted keys, so that a watch can no longer resume from any earlier
     /// revision.
     pub(in crate::tree) fn reset_deleted_keys(&mut self) {
-        for (zxid, key) in mem::take(&mut self.keys.deleted) {
-            self.rolling_hash -= digest::hash_deleted_key(zxid, &key);
-        }
+        self.keys.deleted = OrdSet::new();
+        self.keys.rolling_hash = RecordHash::default();
         self.keys.deleted_bytes = 0;
         self.keys.last_deleted = OrdMap::new();
 
@@ -236,7 +261,7 @@ impl Tree {
                 Znode { data, acl, czxid, mzxid, version, lifetime, key_state, ..Znode::default() };
 
             past.keys.set_hidden(key.clone(), state.is_hidden());
-            past.nodes.insert(event.path.clone(), Arc::new(znode));
+            past.store.show_past_znode(event.path.clone(), znode);
             past.keys.present.insert(key, event.path.clone());
         }
 

@@ -21,20 +21,21 @@ impl Tree {
         if !lease.is_none() && !lease.is_lease() {
             return Err(Code::BadArguments);
         }
-        if self.sessions.contains_key(&lease) {
+        if self.store.sessions().contains_key(&lease) {
             return Err(Code::NodeExists);
         }
 
-        let number = self.next_session_number()?;
+        let number = self.store.next_session_number()?;
         if lease.is_none() {
             lease = SessionId(ASSIGNED_LEASE_MARKER | number);
             // Skip ids that clients have already chosen for their own leases.
-            while self.sessions.contains_key(&lease) {
-                lease = SessionId(ASSIGNED_LEASE_MARKER | self.next_session_number()?);
+            while self.store.sessions().contains_key(&lease) {
+                lease = SessionId(ASSIGNED_LEASE_MARKER | self.store.next_session_number()?);
             }
         }
 
         debug_assert!(lease.is_lease(), "{lease} must not look like the session of a node");
-        Ok(self.add_session(lease, timeout_ms, password, None))
+        self.store.add_session(lease, timeout_ms, password, None);
+        Ok(Reply::Session { session: lease, timeout_ms })
     }
 }

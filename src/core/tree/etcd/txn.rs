@@ -100,8 +100,7 @@ impl Tree {
             && let Some(owner) = self.get(path.as_str()).and_then(|znode| znode.ephemeral_owner())
             && *lease == Some(owner)
         {
-            let zxid = self.zxid;
-            self.update(path.as_str(), |key| key.child_state_mut().pzxid = zxid);
+            self.store.touch_children(path.as_str(), false);
         }
     }
 

@@ -96,17 +96,21 @@ impl HistoryTable {
 
 /// The history tables. They are empty before [`Feature::WatchHistory`]. Cloning is O(1).
 #[derive(Clone, Default)]
-pub(in crate::tree) struct WatchHistory([HistoryTable; KINDS.len()]);
+pub(in crate::tree) struct WatchHistory {
+    tables: [HistoryTable; KINDS.len()],
+    /// The sum of the hashes of all entries.
+    rolling_hash: RecordHash,
+}
 
 impl WatchHistory {
     /// Returns the total size of the names in all tables.
     pub(in crate::tree) fn bytes(&self) -> usize {
-        self.0.iter().map(|table| table.name_bytes).sum()
+        self.tables.iter().map(|table| table.name_bytes).sum()
     }
 
     /// Returns the revision of an entry.
     pub(in crate::tree) fn get(&self, kind: HistoryKind, name: &[u8]) -> Option<Zxid> {
-        self.0[kind as usize].revisions.get(name).copied()
+        self.tables[kind as usize].revisions.get(name).copied()
     }
 
     /// Returns the revision after which a table is complete.
@@ -115,7 +119,7 @@ impl WatchHistory {
     }
 
     pub(in crate::tree) fn is_empty(&self, kind: HistoryKind) -> bool {
-        self.0[kind as usize].revisions.is_empty()
+        self.tables[kind as usize].revisions.is_empty()
     }
 
     /// Returns the greatest revision among the entries whose names are prefixes of `name`, which
@@ -125,7 +129,7 @@ impl WatchHistory {
         kind: HistoryKind,
         mut name: &[u8],
     ) -> Option<Zxid> {
-        let revisions = &self.0[kind as usize].revisions;
+        let revisions = &self.tables[kind as usize].revisions;
         let mut newest = None;
 
         // Every remaining prefix of `name` is also a prefix of the entry that precedes `name`.
@@ -149,7 +153,7 @@ impl WatchHistory {
         kind: HistoryKind,
         first: Bound<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a Data, &'a Zxid)> {
-        self.0[kind as usize].revisions.range::<_, [u8]>((first, Bound::Unbounded))
+        self.tables[kind as usize].revisions.range::<_, [u8]>((first, Bound::Unbounded))
     }
 
     /// Returns the entry that follows `previous` in snapshot order, or the first entry if
@@ -175,6 +179,65 @@ impl WatchHistory {
             let entries = self.entries_from(kind, Bound::Unbounded);
             entries.map(move |(name, zxid)| hash_entry(kind, name, *zxid))
         })
+    }
+
+    pub(in crate::tree) fn rolling_hash(&self) -> RecordHash {
+        self.rolling_hash
+    }
+
+    /// Raises the revision of an entry to `zxid`, and evicts entries if the table is full.
+    pub(in crate::tree) fn record(&mut self, kind: HistoryKind, name: Data, zxid: Zxid) {
+        let start = self.start(kind);
+        let recorded = self.get(kind, &name);
+        if name.is_empty() || start.max(recorded) >= Some(zxid) {
+            return;
+        }
+
+        self.insert(kind, name, zxid);
+        if self.tables[kind as usize].is_over_limit() {
+            self.evict(kind);
+        }
+        debug_assert!(
+            !self.tables[kind as usize].is_over_limit(),
+            "eviction must bring {kind:?} within its limits"
+        );
+    }
+
+    /// Removes all entries of one table.
+    pub(in crate::tree) fn clear(&mut self, kind: HistoryKind) {
+        for (name, zxid) in std::mem::take(&mut self.tables[kind as usize]).revisions {
+            self.rolling_hash -= hash_entry(kind, &name, zxid);
+        }
+    }
+
+    /// Evicts the older half of a table. This takes O(n log n), but happens only once per n / 2 new
+    /// entries.
+    fn evict(&mut self, kind: HistoryKind) {
+        for (name, zxid) in self.tables[kind as usize].older_half() {
+            let table = &mut self.tables[kind as usize];
+            table.revisions.remove(&name);
+            table.name_bytes -= name.len();
+            self.rolling_hash -= hash_entry(kind, &name, zxid);
+
+            if kind == RemovedInstances {
+                // Churn in one service must not invalidate the idle watches of all others.
+                let service = name.split(|byte| *byte == SERVICE_END).next().unwrap_or_default();
+                let name = forgotten_service_name(service);
+                self.record(ForgottenDeletions, Data::new(&name), zxid);
+            } else if self.start(kind) < Some(zxid) {
+                self.insert(kind, Data::new(START), zxid);
+            }
+        }
+    }
+
+    /// Sets the revision of an entry, and updates the table's size and the rolling hash.
+    fn insert(&mut self, kind: HistoryKind, name: Data, zxid: Zxid) {
+        let table = &mut self.tables[kind as usize];
+        self.rolling_hash += hash_entry(kind, &name, zxid);
+        match table.revisions.insert(name.clone(), zxid) {
+            Some(previous) => self.rolling_hash -= hash_entry(kind, &name, previous),
+            None => table.name_bytes += name.len(),
+        }
     }
 }
 
@@ -212,24 +275,16 @@ impl Tree {
             return;
         }
 
-        let deletions_start = self.deleted_keys_start().unwrap_or(self.zxid);
-        self.store_history(ReplacedValues, Data::new(START), self.zxid);
-        self.store_history(RemovedInstances, Data::new(START), self.zxid);
-        self.store_history(ForgottenDeletions, Data::new(START), deletions_start);
+        let deletions_start = self.deleted_keys_start().unwrap_or(self.zxid());
+        self.watch_history.insert(ReplacedValues, Data::new(START), self.zxid());
+        self.watch_history.insert(RemovedInstances, Data::new(START), self.zxid());
+        self.watch_history.insert(ForgottenDeletions, Data::new(START), deletions_start);
     }
 
     /// Clears the tables, so that no watch can resume from an earlier revision.
     pub(in crate::tree) fn reset_watch_history(&mut self) {
-        self.rolling_hash -= self.watch_history.hashes().sum::<RecordHash>();
         self.watch_history = WatchHistory::default();
         self.start_watch_history();
-    }
-
-    /// Removes all entries of one table.
-    pub(in crate::tree) fn clear_history(&mut self, kind: HistoryKind) {
-        for (name, zxid) in std::mem::take(&mut self.watch_history.0[kind as usize]).revisions {
-            self.rolling_hash -= hash_entry(kind, &name, zxid);
-        }
     }
 
     /// Returns the same state with empty tables, so that a test can measure everything else.
@@ -255,12 +310,12 @@ impl Tree {
         let is_last = self.watch_history.next_entry(Some((kind, &name))).is_none();
         let is_new = self.watch_history.get(kind, &name).is_none();
         ensure!(
-            self.has(Feature::WatchHistory) && is_last && is_new && zxid <= self.zxid,
+            self.has(Feature::WatchHistory) && is_last && is_new && zxid <= self.zxid(),
             "the watch history entry of zxid {zxid} is out of range or out of order"
         );
 
-        self.store_history(kind, name, zxid);
-        let table = &self.watch_history.0[kind as usize];
+        self.watch_history.insert(kind, name, zxid);
+        let table = &self.watch_history.tables[kind as usize];
         ensure!(!table.is_over_limit(), "the watch history exceeds its limit");
         Ok(())
     }
@@ -283,7 +338,7 @@ impl Tree {
             && !is_same_write
             && !self.is_discovery_record(path, before)
         {
-            self.record_history(ReplacedValues, key, before.mzxid);
+            self.watch_history.record(ReplacedValues, key, before.mzxid);
         }
 
         // An instance leaves its service when its znode is deleted, or is changed so that it no
@@ -295,7 +350,7 @@ impl Tree {
             && self.is_entry(list.layout, path.name(), before)
         {
             let name = removal_name(&list.service, path.as_str());
-            self.record_history(RemovedInstances, Data::new(&name), self.zxid);
+            self.watch_history.record(RemovedInstances, Data::new(&name), self.zxid());
         }
 
         if path.parent_str() == Some("/dubbo/mapping") {
@@ -325,7 +380,7 @@ impl Tree {
         for application in parse_mapping(before.bytes().unwrap_or_default()) {
             if !remaining.contains(&application) {
                 let name = removal_name(&service, &format!("{APPLICATION_MARK}{application}"));
-                self.record_history(RemovedInstances, Data::new(&name), self.zxid);
+                self.watch_history.record(RemovedInstances, Data::new(&name), self.zxid());
             }
         }
     }
@@ -355,7 +410,7 @@ impl Tree {
         }
 
         for name in names {
-            self.record_history(RemovedInstances, Data::new(&name), self.zxid);
+            self.watch_history.record(RemovedInstances, Data::new(&name), self.zxid());
         }
     }
 
@@ -388,55 +443,7 @@ impl Tree {
 
             let (zxid, key) = candidate;
             let name = forgotten_directory_name(directory_of(&key));
-            self.record_history(ForgottenDeletions, Data::new(&name), zxid);
-        }
-    }
-
-    /// Raises the revision of an entry to `zxid`, and evicts entries if the table is full.
-    pub(in crate::tree) fn record_history(&mut self, kind: HistoryKind, name: Data, zxid: Zxid) {
-        let start = self.watch_history.start(kind);
-        let recorded = self.watch_history.get(kind, &name);
-        if name.is_empty() || start.max(recorded) >= Some(zxid) {
-            return;
-        }
-
-        self.store_history(kind, name, zxid);
-        if self.watch_history.0[kind as usize].is_over_limit() {
-            self.evict_history(kind);
-        }
-        debug_assert!(
-            !self.watch_history.0[kind as usize].is_over_limit(),
-            "eviction must bring {kind:?} within its limits"
-        );
-    }
-
-    /// Evicts the older half of a table. This takes O(n log n), but happens only once per n / 2 new
-    /// entries.
-    fn evict_history(&mut self, kind: HistoryKind) {
-        for (name, zxid) in self.watch_history.0[kind as usize].older_half() {
-            let table = &mut self.watch_history.0[kind as usize];
-            table.revisions.remove(&name);
-            table.name_bytes -= name.len();
-            self.rolling_hash -= hash_entry(kind, &name, zxid);
-
-            if kind == RemovedInstances {
-                // Churn in one service must not invalidate the idle watches of all others.
-                let service = name.split(|byte| *byte == SERVICE_END).next().unwrap_or_default();
-                let name = forgotten_service_name(service);
-                self.record_history(ForgottenDeletions, Data::new(&name), zxid);
-            } else if self.watch_history.start(kind) < Some(zxid) {
-                self.store_history(kind, Data::new(START), zxid);
-            }
-        }
-    }
-
-    /// Sets the revision of an entry, and updates the table's size and the rolling hash.
-    fn store_history(&mut self, kind: HistoryKind, name: Data, zxid: Zxid) {
-        let table = &mut self.watch_history.0[kind as usize];
-        self.rolling_hash += hash_entry(kind, &name, zxid);
-        match table.revisions.insert(name.clone(), zxid) {
-            Some(previous) => self.rolling_hash -= hash_entry(kind, &name, previous),
-            None => table.name_bytes += name.len(),
+            self.watch_history.record(ForgottenDeletions, Data::new(&name), zxid);
         }
     }
 }

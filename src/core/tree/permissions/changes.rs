@@ -79,8 +79,8 @@ impl Tree {
     /// Records that the current transaction has changed one of the rules that
     /// [`Tree::last_rule_change`] lists.
     pub(in crate::tree) fn record_rule_change(&mut self) {
-        self.permission_changes.last_rule_change = self.zxid;
-        self.permission_changes.last_change = self.zxid;
+        self.permission_changes.last_rule_change = self.zxid();
+        self.permission_changes.last_change = self.zxid();
     }
 
     /// Records that the current transaction has replaced the access control list of `path`.
@@ -94,9 +94,10 @@ impl Tree {
             return;
         }
 
+        let zxid = self.zxid();
         let changes = &mut self.permission_changes;
-        changes.last_change = self.zxid;
-        changes.acls.insert((self.zxid, path.clone()), [before, after]);
+        changes.last_change = zxid;
+        changes.acls.insert((zxid, path.clone()), [before, after]);
 
         if changes.acls.len() > ACL_CHANGES_MAX
             && let Some(oldest) = changes.acls.keys().next().cloned()

@@ -63,7 +63,7 @@ impl Tree {
     /// Records what a change to the `history` policy `name` could reveal. `before` are the policies
     /// before that change.
     pub(in crate::tree) fn record_lifted_policy(&mut self, name: &str, before: Policies) {
-        let zxid = self.zxid;
+        let zxid = self.zxid();
         let lifted = Arc::make_mut(&mut self.lifted_policies);
 
         // A transaction can delete a policy and create it again. Only its outcome counts.

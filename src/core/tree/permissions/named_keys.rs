@@ -22,7 +22,7 @@ fn overlaps(range: &KeyRange, directory: &ZnodePath) -> bool {
 impl Tree {
     /// Returns whether the etcd key at `path` exists, and is the registration of an instance.
     pub fn is_key_registration(&self, path: &str) -> bool {
-        self.nodes.get_key_value(path).is_some_and(|(path, znode)| {
+        self.store.znodes().get_key_value(path).is_some_and(|(path, znode)| {
             let is_entry = |layout| self.is_entry(layout, path.name(), znode);
             self.layouts().entry_at(path).is_some_and(|(list, _)| is_entry(list.layout))
                 && self.layouts().role(&znode.entry(path)) == EntryRole::Instance

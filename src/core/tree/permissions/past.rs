@@ -217,7 +217,7 @@ impl Tree {
         check_permitted(nearest.ok_or(Code::NoNode)?, client, Perms::WRITE)?;
 
         for prefix in prefixes {
-            self.record_history(Purges, Data::new(prefix.as_bytes()), self.zxid);
+            self.watch_history.record(Purges, Data::new(prefix.as_bytes()), self.zxid());
         }
         Ok(Reply::Checked)
     }
@@ -235,7 +235,7 @@ impl Tree {
             znode.created() != 0 && parent.is_none_or(|parent| parent.acl != znode.acl);
         if znode.aversion != 0 || guards_children {
             let name = [deleted_acl_prefix(path.as_str()), codec::encode(&znode.acl.to_vec())];
-            self.record_history(DeletedAcls, Data::new(&name.concat()), self.zxid);
+            self.watch_history.record(DeletedAcls, Data::new(&name.concat()), self.zxid());
         }
     }
 }

@@ -124,21 +124,24 @@ impl Tree {
     /// filters them.
     pub(in crate::tree) fn restrict_record_events(&mut self) {
         let mut deleted = None;
-        for index in 0..self.events.len() {
-            let Some(subject) = event_subject(self, &self.events[index]) else { continue };
+        for index in 0..self.store.events().len() {
+            let Some(subject) = event_subject(self, &self.store.events()[index]) else { continue };
             let deleted = deleted.get_or_insert_with(|| self.deleted_restrictions());
             let readers = self.nearest_restriction(&subject, deleted);
             let has_subject = self.get(subject.as_str()).is_some();
 
-            let event = &mut self.events[index];
-            if let Some(readers) = readers.filter(|_| permits(&event.acl, &[], Perms::READ)) {
-                event.acl = readers;
+            let event = &self.store.events()[index];
+            let is_public = permits(&event.acl, &[], Perms::READ);
+            let is_deleted_effect =
+                event.kind == EventKind::Deleted && event.path.parent_str() == Some(EFFECTS);
+
+            if let Some(readers) = readers.filter(|_| is_public) {
+                self.store.set_event_acl(index, readers);
             }
 
             // An effect holds values of its instance, whose own list is no longer known.
-            let is_effect = event.path.parent_str() == Some(EFFECTS);
-            if is_effect && !has_subject && event.kind == EventKind::Deleted {
-                event.data = None;
+            if is_deleted_effect && !has_subject {
+                self.store.redact_event(index);
             }
         }
     }
@@ -146,7 +149,7 @@ impl Tree {
     /// Returns the access control lists of the restricted znodes that the current transaction has
     /// deleted.
     fn deleted_restrictions(&self) -> BTreeMap<String, AclList> {
-        let deleted = self.events.iter().filter(|event| event.kind == EventKind::Deleted);
+        let deleted = self.store.events().iter().filter(|event| event.kind == EventKind::Deleted);
         let restricted = deleted.filter(|event| !permits(&event.acl, &[], Perms::READ));
         restricted.map(|event| (event.path.to_string(), event.acl.clone())).collect()
     }

@@ -54,7 +54,7 @@ impl Tree {
         if may_subscribe_to_all(authority) {
             return BTreeSet::from([superuser()]);
         }
-        let readers = &self.acls.readers;
+        let readers = &self.store.acls().readers;
         if readers.is_empty() {
             return BTreeSet::new();
         }

@@ -12,7 +12,6 @@ use crate::system::{InstanceJson, LINK_SECRETS, copy_site, split_namespace};
 use crate::tree::apply::OpClient;
 use crate::tree::discovery::folders::FolderOwner;
 use crate::tree::discovery::overriding::Incarnation;
-use crate::tree::store::acl_table;
 use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
     Acl, AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,
@@ -147,19 +146,16 @@ impl Tree {
         rules: Vec<Acl>,
         lifetime: Lifetime,
     ) {
-        let Some(znode) = self.get(path.as_str()).cloned() else { return };
+        if self.get(path.as_str()).is_none() {
+            return;
+        }
         if let Ok(record) = health_record_path(path) {
             self.remove_record(&record);
         }
 
         // Quotas and the service index depend on whether a znode is imported, so they must see the
         // new list, which `replace_acl` would not show them.
-        let acl = acl_table::intern(&mut self.acls, rules);
-        acl_table::release(&mut self.acls, &znode.acl);
-        self.update_data(path.as_str(), znode.data.clone(), |local| {
-            local.acl = acl;
-            local.lifetime = lifetime;
-        });
+        self.reassign(path, rules, lifetime);
     }
 
     pub(in crate::tree) fn can_import(&self, path: &ZnodePath, data: Option<&Data>) -> bool {
@@ -200,7 +196,7 @@ impl Tree {
             let lifetime = if is_below_keys(ancestor) {
                 Lifetime::Container
             } else if owner.is_none() && is_native && folder.parent_str() != Some("/") {
-                Lifetime::Folder { used_ms: self.time.cluster_ms }
+                Lifetime::Folder { used_ms: self.cluster_ms() }
             } else {
                 Lifetime::Persistent
             };

@@ -15,7 +15,7 @@ impl Tree {
 
     /// Iterates over the lists whose local instances an evacuation has taken out of service.
     pub fn withdrawn_lists(&self) -> impl Iterator<Item = ZnodePath> {
-        let records = self.nodes.get(WITHDRAWN).filter(|_| self.has(Feature::Sites));
+        let records = self.store.znodes().get(WITHDRAWN).filter(|_| self.has(Feature::Sites));
         records.into_iter().flat_map(|records| records.children()).filter_map(withdrawn_list)
     }
 

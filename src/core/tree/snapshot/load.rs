@@ -1,5 +1,4 @@
 use std::ops::Bound;
-use std::sync::Arc;
 
 use super::write::{FORMAT_LEVEL, FORMAT_PLAIN, MAGIC, Record};
 use crate::codec::{self, DecodeError};
@@ -8,10 +7,9 @@ use crate::limits::{
     IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, LARGE_DATA_BYTES_MAX, SESSIONS_MAX, TTL_MS_MAX,
 };
 use crate::system::SUSPECTS;
-use crate::tree::sessions::SESSIONS_OPENED_MAX;
-use crate::tree::store::acl_table;
-use crate::tree::store::path_set::PathSet;
-use crate::tree::{BUILT_IN, Lifetime, Session, Tree, Znode, idempotency};
+use crate::tree::store::load::ZnodeLoader;
+use crate::tree::store::session::SESSIONS_OPENED_MAX;
+use crate::tree::{BUILT_IN, Lifetime, Tree, Znode, idempotency};
 use crate::types::{Digest, Failure, Feature, Origin, Reply, SessionId, ZnodePath, Zxid, ensure};
 
 /// The maximum size of a record. A single stored result can fill the whole budget for results, and
@@ -102,11 +100,7 @@ pub struct Loader {
     stage: u8,
     /// The value of the last `ResultTime` record.
     result_time_ms: Option<u64>,
-    /// The stack of znodes from the root to the last one read. More children may follow for each of
-    /// them.
-    open: Vec<OpenZnode>,
-    /// The complete znodes. They enter the tree's table together at the end, which is faster.
-    closed: Vec<(ZnodePath, Arc<Znode>)>,
+    znodes: ZnodeLoader,
 
     /// Set once the end record has been read.
     end: Option<ExpectedTotals>,
@@ -119,24 +113,16 @@ struct ExpectedTotals {
     sessions: u64,
 }
 
-/// A znode whose children are being read.
-struct OpenZnode {
-    path: ZnodePath,
-    znode: Znode,
-    children: Vec<ZnodePath>,
-}
-
 impl Default for Loader {
     /// Creates a loader that has not received any input.
     fn default() -> Loader {
         Loader {
-            tree: Tree::empty(),
+            tree: Tree::empty(SESSIONS_MAX),
             buffer: Vec::new(),
             format: None,
             stage: 0,
             result_time_ms: None,
-            open: Vec::new(),
-            closed: Vec::new(),
+            znodes: ZnodeLoader::default(),
             end: None,
         }
     }
@@ -188,10 +174,9 @@ impl Loader {
         if trailing > 0 {
             return Err(SnapshotError::TrailingBytes(trailing));
         }
-        debug_assert!(self.open.is_empty(), "the end record must close all znodes");
 
         let mut tree = self.tree;
-        tree.nodes.insert_all(self.closed);
+        self.znodes.finish(&mut tree.store);
 
         for path in BUILT_IN {
             let is_present =
@@ -217,13 +202,14 @@ impl Loader {
         }
 
         // Derived state is not part of the snapshot, so rebuild it.
+        tree.recount_records();
         tree.rebuild_quotas();
         tree.rebuild_policies();
         tree.recount_providers();
         tree.services = tree.scan_services();
         tree.rebuild_key_index();
         tree.rebuild_consul_index();
-        tree.last_indirect_change = tree.zxid;
+        tree.last_indirect_change = tree.zxid();
         Ok(tree)
     }
 
@@ -259,9 +245,9 @@ impl Loader {
                     zxid.0 <= ZXID_MAX && sessions_opened <= SESSIONS_OPENED_MAX,
                     "the counters {zxid} and {sessions_opened} are out of range"
                 );
-                self.tree.zxid = zxid;
-                self.tree.time = time;
-                self.tree.sessions_opened = sessions_opened;
+                self.tree.store.raise_zxid(zxid);
+                self.tree.store.advance_time(time);
+                self.tree.store.raise_session_counter(sessions_opened);
             }
             Record::Settings(settings) => {
                 ensure!(
@@ -280,29 +266,29 @@ impl Loader {
                 self.tree.settings.has_strict_curator_view = true;
             }
             Record::Origin { node, incarnation, seq } => {
-                let is_next = self.tree.origins.last().is_none_or(|last| last.node < node);
+                let is_next =
+                    self.tree.origins.as_slice().last().is_none_or(|last| last.node < node);
                 ensure!(
                     (1..=self.tree.node_id_max()).contains(&node) && is_next,
                     "the origin {node} is out of range or out of order"
                 );
-                self.tree.set_origin(Origin { node, incarnation, seq });
+                self.tree.origins.record(Origin { node, incarnation, seq });
             }
             Record::Session { id, timeout_ms, password, owner } => {
-                let ephemerals = PathSet::default();
-                let session = Session { timeout_ms, password, owner, source: None, ephemerals };
-                self.load_session(id, session)?;
+                self.check_session(id)?;
+                self.tree.store.add_session(id, timeout_ms, password, owner);
             }
             Record::Source(source) => {
-                let last = self.tree.sessions.get_max().map(|(id, _)| *id);
+                let last = self.tree.store.sessions().get_max().map(|(id, _)| *id);
                 let last = last.ok_or("an address record does not follow a session")?;
-                self.tree.update_session(last, |session| session.source = Some(source));
+                self.tree.store.update_session(last, |session| session.source = Some(source));
             }
             Record::ResultHorizon(_) | Record::ResultTime(_) if !self.tree.has(Feature::Guards) => {
                 return Err(format!("results have no times at feature level {}", self.tree.level));
             }
             Record::ResultHorizon(horizon) => {
-                ensure!(horizon.zxid <= self.tree.zxid, "the results' horizon is out of range");
-                self.tree.results.horizon = horizon;
+                ensure!(horizon.zxid <= self.tree.zxid(), "the results' horizon is out of range");
+                self.tree.results.load_horizon(horizon);
             }
             Record::ResultTime(cluster_ms) => self.result_time_ms = Some(cluster_ms),
             Record::StoredResult { zxid, session, key, result } => {
@@ -312,34 +298,32 @@ impl Loader {
                 let last = self.tree.keys.deleted(Bound::Unbounded).next_back();
                 let is_next = last.is_none_or(|last| *last < (zxid, key.clone()));
                 ensure!(
-                    is_next && zxid <= self.tree.zxid,
+                    is_next && zxid <= self.tree.zxid(),
                     "the deleted key of zxid {zxid} is out of range or out of order"
                 );
-                self.tree.rolling_hash += self.tree.keys.add_deleted(zxid, key);
+                self.tree.keys.add_deleted(zxid, key);
             }
             Record::WatchHistory { kind, name, zxid } => {
                 self.tree.load_history(kind, name, zxid)?
             }
-            Record::Znode { path, znode } => self.load_znode(path, znode)?,
-            // A key's state directly follows its znode, which is therefore still the innermost open
-            // one.
-            Record::KeyState(state) => {
-                // Providers are hidden in the same way as keys, and Curator's can be at any path.
-                let last =
-                    self.open.last_mut().ok_or("the state of a key does not follow a key")?;
-                last.znode.key_state = Some(Arc::new(state));
+            Record::Znode { path, znode } => {
+                self.check_znode(&path, &znode)?;
+                self.znodes.push(&mut self.tree.store, path, znode)?;
             }
+            // A key's state directly follows its znode. Providers are hidden in the same way as
+            // keys, and Curator's can be at any path.
+            Record::KeyState(state) => self.znodes.set_key_state(state)?,
             Record::End { digest, znodes, sessions } => {
-                while self.close_znode() {}
                 self.end = Some(ExpectedTotals { digest, znodes, sessions });
             }
         }
         Ok(())
     }
 
-    fn load_session(&mut self, id: SessionId, session: Session) -> Result<(), String> {
-        let is_next = self.tree.sessions.get_max().is_none_or(|(last, _)| *last < id);
-        let is_known = id.is_lease() || (id.0 & SESSIONS_OPENED_MAX) <= self.tree.sessions_opened;
+    fn check_session(&self, id: SessionId) -> Result<(), String> {
+        let is_next = self.tree.store.sessions().get_max().is_none_or(|(last, _)| *last < id);
+        let is_known =
+            id.is_lease() || (id.0 & SESSIONS_OPENED_MAX) <= self.tree.store.sessions_opened();
         ensure!(
             !id.is_none() && is_known && is_next,
             "the session {id} is out of range or out of order"
@@ -347,8 +331,6 @@ impl Loader {
 
         let has_capacity = self.tree.session_count() < SESSIONS_MAX;
         ensure!(has_capacity, "there are more than {SESSIONS_MAX} sessions");
-
-        self.tree.put_session(id, session);
         Ok(())
     }
 
@@ -363,7 +345,7 @@ impl Loader {
         let is_next = results.last_zxid().is_none_or(|last| last < zxid);
         let is_new = is_next && results.get(session, key).is_none();
         ensure!(
-            (Zxid(1)..=self.tree.zxid).contains(&zxid) && is_new,
+            (Zxid(1)..=self.tree.zxid()).contains(&zxid) && is_new,
             "the stored result of zxid {zxid} is out of range, out of order or repeated"
         );
         ensure!(
@@ -371,36 +353,7 @@ impl Loader {
             "the stored result of zxid {zxid} exceeds a limit"
         );
 
-        self.tree.rolling_hash +=
-            self.tree.results.insert(zxid, self.result_time_ms, session, key, result);
-        Ok(())
-    }
-
-    /// Adds a znode to the stack. Znodes must arrive in depth-first order, with siblings sorted by
-    /// path.
-    fn load_znode(&mut self, path: ZnodePath, mut znode: Znode) -> Result<(), String> {
-        self.check_znode(&path, &znode)?;
-
-        if let Some(parent) = path.parent_str() {
-            while self.open.last().is_some_and(|open| open.path.as_str() != parent) {
-                self.close_znode();
-            }
-            let Some(open) = self.open.last_mut() else {
-                return Err(format!("the znode {path} does not follow its parent"));
-            };
-
-            let is_persistent = open.znode.ephemeral_owner().is_none();
-            ensure!(is_persistent, "the znode {path} has an ephemeral parent");
-            let is_next = open.children.last().is_none_or(|last| *last < path);
-            ensure!(is_next, "the znode {path} is out of order");
-            open.children.push(path.clone());
-        } else {
-            let is_first = self.open.is_empty() && self.closed.is_empty();
-            ensure!(is_first, "the root appears twice");
-        }
-
-        znode.acl = acl_table::intern(&mut self.tree.acls, znode.acl.to_vec());
-        self.open.push(OpenZnode { path, znode, children: Vec::new() });
+        self.tree.results.insert(zxid, self.result_time_ms, session, key, result);
         Ok(())
     }
 
@@ -421,7 +374,7 @@ impl Loader {
         );
 
         match znode.lifetime {
-            Lifetime::Ephemeral(owner) if !self.tree.sessions.contains_key(&owner) => {
+            Lifetime::Ephemeral(owner) if !self.tree.store.sessions().contains_key(&owner) => {
                 Err(format!("the ephemeral {path} belongs to {owner}, which is not a session"))
             }
             Lifetime::Ttl { ttl_ms, .. } if !(1..=TTL_MS_MAX).contains(&ttl_ms) => {
@@ -429,25 +382,6 @@ impl Loader {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Pops the deepest open znode, whose children are now complete. Returns false if the stack is
-    /// empty.
-    fn close_znode(&mut self) -> bool {
-        let Some(OpenZnode { path, mut znode, children }) = self.open.pop() else { return false };
-
-        if !children.is_empty() {
-            znode.child_state_mut().children = PathSet::from_sorted(children);
-        }
-
-        // A snapshot does not record when a container became empty, so restart its grace period.
-        if let Some(child_state) = &mut znode.child_state {
-            child_state.last_removal_ms = self.tree.time.cluster_ms;
-        }
-
-        self.tree.account_for_znode(&path, &znode);
-        self.closed.push((path, Arc::new(znode)));
-        true
     }
 }
 
@@ -497,11 +431,8 @@ mod tests {
         for n in 0..2000usize {
             let len = if n % 700 == 0 { DATA_BYTES_MAX } else { n };
             let path = ZnodePath::parse(&format!("/{n:05}")).unwrap();
-            tree.link(
-                &path,
-                Znode { data: Some(Data::new(&vec![n as u8; len])), ..Znode::default() },
-                true,
-            );
+            let data = Some(Data::new(&vec![n as u8; len]));
+            tree.create_znode(&path, data, Vec::new(), Lifetime::Persistent);
         }
 
         let mut writer = SnapshotWriter::new(tree.clone());

@@ -15,8 +15,9 @@
 use super::secrets::NO_PASSWORD;
 use crate::limits::{EPHEMERALS_SEEN_MAX, REAPED_BYTES_MAX, ZXID_BUMP_MAX};
 use crate::system::BACKUP;
-use crate::tree::sessions::SESSIONS_OPENED_MAX;
-use crate::tree::{Session, Tree, digest};
+use crate::tree::origins::Origins;
+use crate::tree::store::session::SESSIONS_OPENED_MAX;
+use crate::tree::{Session, Tree};
 use crate::types::{Data, NodeId, Owner, Password, SessionId, ZnodePath, Zxid};
 
 /// The minimum gap between the backup's counters and the restored ones, in case the clock is
@@ -52,17 +53,16 @@ impl Tree {
         bump_zxid: Option<u64>,
         mut new_password: impl FnMut() -> Password,
     ) -> Tree {
-        let backup_zxid = self.zxid;
+        let backup_zxid = self.zxid();
         let next = |last: u64| now_us.max(last.saturating_add(MIN_COUNTER_GAP));
-        self.zxid = Zxid(match bump_zxid {
+        self.store.raise_zxid(Zxid(match bump_zxid {
             Some(bump) => backup_zxid.0.saturating_add(bump.clamp(1, ZXID_BUMP_MAX)),
             None => next(backup_zxid.0),
-        });
-        self.sessions_opened = next(self.sessions_opened).min(SESSIONS_OPENED_MAX);
+        }));
+        let sessions_opened = next(self.store.sessions_opened()).min(SESSIONS_OPENED_MAX);
+        self.store.raise_session_counter(sessions_opened);
 
-        for origin in std::mem::take(&mut self.origins) {
-            self.rolling_hash -= digest::hash_origin(origin);
-        }
+        self.origins = Origins::default();
 
         // Clients may have seen changes made after the backup, so no watch can resume.
         self.reset_deleted_keys();
@@ -72,10 +72,10 @@ impl Tree {
         // cluster.
         self.unlink_all(self.subtree(BACKUP).map(|(path, _)| path.clone()).collect());
 
-        let ids: Vec<SessionId> = self.sessions.keys().copied().collect();
+        let ids: Vec<SessionId> = self.store.sessions().keys().copied().collect();
         for id in ids {
             let timeout_ms = self.restored_timeout_ms(id);
-            self.update_session(id, |session| {
+            self.store.update_session(id, |session| {
                 // If the client never returned after an earlier restore, keep the zxid from that
                 // restore.
                 let since = session.awaited_since().unwrap_or(backup_zxid);
@@ -92,7 +92,7 @@ impl Tree {
 
     /// Returns how long the session `id` waits for its client after a restore.
     fn restored_timeout_ms(&self, id: SessionId) -> u32 {
-        let session = &self.sessions[&id];
+        let session = &self.store.sessions()[&id];
 
         // Only a ZooKeeper client says which zxid it has seen, so no other can get its locks back.
         // Those only have to last for as long as the old cluster has promised.
@@ -111,7 +111,7 @@ impl Tree {
     /// are never missing from a list. Returns `None` if the whole session should be closed instead,
     /// because it has no such providers, too many znodes, or paths that are too long.
     pub fn without_providers(&self, id: SessionId) -> Option<Vec<(ZnodePath, Zxid)>> {
-        let session = self.sessions.get(&id)?;
+        let session = self.store.sessions().get(&id)?;
         if session.num_ephemerals() > EPHEMERALS_SEEN_MAX {
             return None;
         }
@@ -146,7 +146,7 @@ impl Tree {
     /// Returns whether a session's client is unresponsive, meaning that the session is suspect or
     /// is waiting for its client after a restore.
     pub fn is_silent(&self, id: SessionId) -> bool {
-        let session = self.sessions.get(&id);
+        let session = self.store.sessions().get(&id);
         session.is_some_and(|session| session.awaited_since().is_some())
             || self.suspect(id).is_some()
     }
@@ -216,7 +216,7 @@ mod tests {
             let mut tree = Tree::new().with_all_features();
             let id = open_test_session(&mut tree);
             apply_op(&mut tree, id, create("/lock", "", CreateMode::Ephemeral)).unwrap();
-            tree.update_session(id, |session| {
+            tree.store.update_session(id, |session| {
                 session.owner = owner;
                 session.password = password;
                 session.timeout_ms = 15_000;

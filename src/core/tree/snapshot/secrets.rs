@@ -12,7 +12,6 @@ use std::collections::HashMap;
 
 use crate::tree::Tree;
 use crate::tree::etcd::watch_history::HistoryKind;
-use crate::tree::store::acl_table;
 use crate::types::{Acl, AclList, Password, SessionId, ZnodePath};
 
 /// The subtree that holds users and their credentials.
@@ -25,18 +24,19 @@ const NO_HASH: &str = "removed";
 impl Tree {
     /// Returns the same state with its secrets removed. Takes O(size of the state).
     pub fn without_secrets(mut self) -> Tree {
-        let ids: Vec<SessionId> = self.sessions.keys().copied().collect();
+        let ids: Vec<SessionId> = self.store.sessions().keys().copied().collect();
         for id in ids {
-            self.update_session(id, |session| session.password = NO_PASSWORD);
+            self.store.update_session(id, |session| session.password = NO_PASSWORD);
         }
 
         self.unlink_all(self.paths_below(USERS));
 
         // These lists can contain password hashes too, and a restore discards them anyway.
-        self.clear_history(HistoryKind::DeletedAcls);
+        self.watch_history.clear(HistoryKind::DeletedAcls);
 
         // Rewrite each distinct access control list once, then update the znodes that use it.
-        let with_hashes = self.acls.lists.keys().filter(|acl| acl.iter().any(has_password_hash));
+        let with_hashes =
+            self.store.acls().lists.keys().filter(|acl| acl.iter().any(has_password_hash));
         let replaced: HashMap<AclList, Vec<Acl>> =
             with_hashes.map(|acl| (AclList::clone(acl), without_hashes(acl))).collect();
         if replaced.is_empty() {
@@ -48,10 +48,7 @@ impl Tree {
             .filter_map(|(path, znode)| Some((path.clone(), replaced.get(znode.acl())?)));
         let affected: Vec<(ZnodePath, &Vec<Acl>)> = affected.collect();
         for (path, rules) in affected {
-            let acl = acl_table::intern(&mut self.acls, rules.clone());
-            let mut old_acl = AclList::default();
-            self.update(path.as_str(), |znode| old_acl = std::mem::replace(&mut znode.acl, acl));
-            acl_table::release(&mut self.acls, &old_acl);
+            self.store.redact_acl(&path, rules.clone());
         }
 
         self
@@ -82,7 +79,7 @@ fn without_hashes(acl: &[Acl]) -> Vec<Acl> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::{Loader, SnapshotWriter, Znode};
+    use crate::tree::{Lifetime, Loader, SnapshotWriter};
     use crate::types::{AclId, Data, Perms};
 
     const PASSWORD: &[u8; 16] = b"own password 123";
@@ -90,9 +87,9 @@ mod tests {
     fn put(tree: &mut Tree, path: &str, data: &str, rules: &[(&str, &str)]) {
         let rule =
             |(scheme, id): &(&str, &str)| Acl { perms: Perms::READ, id: AclId::new(scheme, id) };
-        let acl = acl_table::intern(&mut tree.acls, rules.iter().map(rule).collect());
+        let acl = rules.iter().map(rule).collect();
         let data = Some(Data::new(data.as_bytes()));
-        tree.link(&ZnodePath::parse(path).unwrap(), Znode { data, acl, ..Znode::default() }, true);
+        tree.create_znode(&ZnodePath::parse(path).unwrap(), data, acl, Lifetime::Persistent);
     }
 
     #[test]
@@ -131,7 +128,7 @@ mod tests {
         assert_eq!(names, ["ann:removed", "10.0.0.1"]);
         assert_eq!(tree.get(USERS).unwrap().num_children(), 0);
         assert_eq!(
-            (tree.acls.lists.len(), tree.session_count()),
+            (tree.store.acls().lists.len(), tree.session_count()),
             (2, 1),
             "including that of the built-in one"
         );

@@ -164,10 +164,11 @@ impl SnapshotWriter {
 
         let record = match (&self.last, level) {
             (None, Some(level)) => Record::Level(level),
-            (None | Some(Record::Level(_)), _) => {
-                let Tree { zxid, time, sessions_opened, .. } = self.tree;
-                Record::Clock { zxid, time, sessions_opened }
-            }
+            (None | Some(Record::Level(_)), _) => Record::Clock {
+                zxid: self.tree.zxid(),
+                time: self.tree.time(),
+                sessions_opened: self.tree.store.sessions_opened(),
+            },
             (Some(Record::Clock { .. }), _) if self.tree.settings != Settings::default() => {
                 Record::Settings(self.tree.settings)
             }
@@ -226,7 +227,7 @@ impl SnapshotWriter {
     /// Returns the record that follows the origin `node`. Like the other `after_` methods, it moves
     /// on to the next section when its own is exhausted.
     fn after_origin(&self, node: NodeId) -> Record {
-        match self.tree.origins.iter().find(|next| next.node > node) {
+        match self.tree.origins.as_slice().iter().find(|next| next.node > node) {
             Some(&Origin { node, incarnation, seq }) => Record::Origin { node, incarnation, seq },
             None => self.after_session(SessionId::NONE),
         }
@@ -238,8 +239,8 @@ impl SnapshotWriter {
             Some((id, &Session { timeout_ms, password, owner, .. })) => {
                 Record::Session { id, timeout_ms, password, owner }
             }
-            None if self.tree.results.horizon != ResultHorizon::default() => {
-                Record::ResultHorizon(self.tree.results.horizon)
+            None if self.tree.results.horizon() != ResultHorizon::default() => {
+                Record::ResultHorizon(self.tree.results.horizon())
             }
             None => self.after_result(Zxid(0)),
         }
@@ -271,7 +272,7 @@ impl SnapshotWriter {
     }
 
     fn znode_or_end(&self, path: Option<&ZnodePath>) -> Record {
-        match path.and_then(|path| self.tree.nodes.get_key_value(path.as_str())) {
+        match path.and_then(|path| self.tree.store.znodes().get_key_value(path.as_str())) {
             Some((path, znode)) => Record::Znode { path: path.clone(), znode: Znode::clone(znode) },
             None => Record::End {
                 digest: self.tree.digest(),

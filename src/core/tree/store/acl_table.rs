@@ -24,7 +24,7 @@ pub(in crate::tree) struct AclTable {
 
 /// Returns the shared list for `rules` and increments its reference count. The empty list is not
 /// counted.
-pub(in crate::tree) fn intern(acls: &mut AclTable, rules: Vec<Acl>) -> AclList {
+pub(super) fn intern(acls: &mut AclTable, rules: Vec<Acl>) -> AclList {
     if rules.is_empty() {
         return AclList::default();
     }
@@ -45,7 +45,7 @@ pub(in crate::tree) fn intern(acls: &mut AclTable, rules: Vec<Acl>) -> AclList {
 }
 
 /// Decrements the reference count of `list`, and removes the list when the count reaches zero.
-pub(in crate::tree) fn release(acls: &mut AclTable, list: &AclList) {
+pub(super) fn release(acls: &mut AclTable, list: &AclList) {
     let Some(ref_count) = acls.lists.get_mut(list) else { return };
     *ref_count -= 1;
     if *ref_count > 0 {
@@ -96,7 +96,7 @@ mod tests {
 
         let open =
             vec![rule(Perms::READ, id("world", "anyone")), rule(Perms::ALL, id("digest", "ann:h"))];
-        drop(intern(&mut tree.acls, open));
+        drop(intern(&mut tree.store.acls, open));
         assert!(tree.read_identities(&ann).is_empty());
 
         let closed = vec![
@@ -104,13 +104,13 @@ mod tests {
             rule(Perms::WRITE, id("digest", "ann:h")),
             rule(Perms::ALL, id("sasl", "ann")),
         ];
-        let lists = [(); 2].map(|()| intern(&mut tree.acls, closed.clone()));
+        let lists = [(); 2].map(|()| intern(&mut tree.store.acls, closed.clone()));
         let expected = BTreeSet::from([id("ip", "10.0.0.0/8"), id("sasl", "ann")]);
         assert_eq!(tree.read_identities(&ann), expected);
         assert!(tree.read_identities(&[id("ip", "11.0.0.7"), id("sasl", "bob")]).is_empty());
 
         for list in &lists {
-            release(&mut tree.acls, list);
+            release(&mut tree.store.acls, list);
         }
         assert!(tree.read_identities(&ann).is_empty());
     }
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn a_list_without_readers_distinguishes_the_superuser() {
         let mut tree = Tree::new();
-        let list = intern(&mut tree.acls, vec![Acl::everyone(Perms::WRITE)]);
+        let list = intern(&mut tree.store.acls, vec![Acl::everyone(Perms::WRITE)]);
 
         assert!(permits(&list, &[superuser()], Perms::READ) && !permits(&list, &[], Perms::READ));
         assert_ne!(tree.read_identities(&[superuser()]), tree.read_identities(&[]));

@@ -1,6 +1,4 @@
-//! Hashes of the tree's records. The digest of the tree is based on their wrapping sum, which is
-//! independent of the order of the records and can be updated with one subtraction and one
-//! addition.
+//! The hashes of znodes and sessions, which are part of the tree's digest.
 //!
 //! A znode has two records, one for its data and one for its metadata. That way, adding a child to
 //! a znode with a megabyte of data does not rehash the megabyte.
@@ -10,7 +8,8 @@ use std::num::Wrapping;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::tree::{Lifetime, Session, Znode};
+use super::session::Session;
+use super::znode::{Lifetime, Znode};
 use crate::types::{Acl, KeyState, SessionId, ZnodePath};
 
 /// The hash of a record, or a sum of such hashes.
@@ -31,7 +30,7 @@ pub(in crate::tree) fn hash_znode(path: &ZnodePath, znode: &Znode) -> RecordHash
 }
 
 /// Returns the amount to add to the sum when a znode changes from `before` to `after`.
-pub(in crate::tree) fn hash_delta(path: &ZnodePath, before: &Znode, after: &Znode) -> RecordHash {
+pub(super) fn hash_delta(path: &ZnodePath, before: &Znode, after: &Znode) -> RecordHash {
     let path_hash = hash_path(path);
     hash_znode_at(path_hash, after) - hash_znode_at(path_hash, before)
 }
@@ -42,7 +41,7 @@ fn hash_znode_at(path_hash: u64, znode: &Znode) -> RecordHash {
 }
 
 /// Hashes a znode's path and metadata, but not its data.
-pub(in crate::tree) fn hash_metadata(path: &ZnodePath, znode: &Znode) -> RecordHash {
+pub(super) fn hash_metadata(path: &ZnodePath, znode: &Znode) -> RecordHash {
     hash_metadata_at(hash_path(path), znode)
 }
 

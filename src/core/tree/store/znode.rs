@@ -58,7 +58,7 @@ pub(in crate::tree) struct ChildState {
     /// The wrapping count of all children ever created. It supplies the numbers of sequential
     /// children, and `cversion` is derived from it.
     pub(in crate::tree) created: i32,
-    pub(in crate::tree) children: PathSet,
+    pub(super) children: PathSet,
     /// The cluster time at which the znode last lost a child, or the time of the snapshot that it
     /// was loaded from. Replicas may differ in this field.
     pub(in crate::tree) last_removal_ms: u64,
@@ -213,7 +213,7 @@ impl Znode {
     }
 
     /// Returns the child state for modification, allocating it on first use.
-    pub(in crate::tree) fn child_state_mut(&mut self) -> &mut ChildState {
+    pub(super) fn child_state_mut(&mut self) -> &mut ChildState {
         let pzxid = self.czxid;
         self.child_state.get_or_insert_with(|| Box::new(ChildState::new(pzxid, 0)))
     }
@@ -223,12 +223,12 @@ impl Znode {
         self.num_children() >= ZK_FRAME_BYTES_DEFAULT / 1_024
     }
 
-    pub(in crate::tree) fn is_large(&self) -> bool {
+    pub(super) fn is_large(&self) -> bool {
         self.data_len() >= DATA_BYTES_MAX / 2 || self.has_many_children()
     }
 
     /// If this znode is one of roost's folders, records that it has lost `child` at `now_ms`.
-    pub(in crate::tree) fn record_folder_use(&mut self, child: &Znode, now_ms: u64) {
+    pub(super) fn record_folder_use(&mut self, child: &Znode, now_ms: u64) {
         let Lifetime::Folder { used_ms } = &mut self.lifetime else { return };
 
         // Removing an empty folder is not a use. Otherwise, a namespace would be kept for a second
@@ -277,7 +277,7 @@ impl DeletionTime {
 
 /// Returns the version after `version`. Skips -1 when wrapping around, because clients use -1 to
 /// mean "any version".
-pub(in crate::tree) fn next_version(version: i32) -> i32 {
+pub(super) fn next_version(version: i32) -> i32 {
     match version.wrapping_add(1) {
         -1 => 0,
         next => next,

@@ -36,20 +36,12 @@ impl Tree {
 
         // Skip the permission check for a znode that this transaction created. The client chose its
         // access control list, which may not allow creating children.
-        if znode.czxid != self.zxid {
+        if znode.czxid != self.zxid() {
             check_permitted(znode, client, Perms::CREATE)?;
         }
 
         if znode.counter() < next {
-            let now_ms = self.time.cluster_ms;
-            self.update(path.as_str(), |znode| {
-                let child_state = znode.child_state_mut();
-                child_state.created = next.cast_signed();
-
-                // An empty container now counts as used, so give it the full grace period to get
-                // children.
-                child_state.last_removal_ms = now_ms;
-            });
+            self.store.set_counter(path, next);
         }
         Ok(Reply::Checked)
     }

@@ -50,7 +50,7 @@ impl Tree {
     /// Returns two queues, one of empty containers and one of TTL znodes, each ordered by due time.
     fn due_queues(&self, container_empty_ms: u64) -> [impl Iterator<Item = (u64, &ZnodePath)>; 2] {
         [DeletionTime::Emptied(0), DeletionTime::At(0)].map(|first| {
-            let entries = self.due.range((first, ZnodePath::root())..);
+            let entries = self.store.due().range((first, ZnodePath::root())..);
             entries
                 .take_while(move |(due, _)| discriminant(due) == discriminant(&first))
                 .map(move |(due, path)| (due.at_ms(container_empty_ms), path))
@@ -68,10 +68,8 @@ impl Tree {
 
         // An expired TTL znode is one that its client has stopped renewing, so report it like a
         // session timeout.
-        for event in &mut self.events {
-            event.is_silent = true;
-        }
-        Reply::Removed { znodes: self.events.len() as u32 }
+        self.store.mark_events_silent(0);
+        Reply::Removed { znodes: self.store.events().len() as u32 }
     }
 
     /// Removes a znode that is due, and returns whether it is gone.
@@ -88,7 +86,7 @@ impl Tree {
         });
 
         if is_guarding {
-            self.update(path.as_str(), |znode| znode.lifetime = Lifetime::Persistent);
+            self.store.set_lifetime(path, Lifetime::Persistent);
             return false;
         }
         self.unlink(path)
@@ -104,7 +102,7 @@ impl Tree {
             && KAZOO_LOCK_SUFFIXES.iter().any(|suffix| prefix.ends_with(*suffix))
             && self.get(path.as_str()).is_some_and(|znode| znode.lifetime == Lifetime::Container)
         {
-            self.update(path.as_str(), |znode| znode.lifetime = Lifetime::Persistent);
+            self.store.set_lifetime(path, Lifetime::Persistent);
         }
     }
 
@@ -115,7 +113,7 @@ impl Tree {
     pub(in crate::tree) fn is_due(&self, znode: &Znode) -> bool {
         match znode.due() {
             Some(DeletionTime::Emptied(_)) => true,
-            Some(DeletionTime::At(due_ms)) => due_ms <= self.time.cluster_ms,
+            Some(DeletionTime::At(due_ms)) => due_ms <= self.cluster_ms(),
             None => false,
         }
     }

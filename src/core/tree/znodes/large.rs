@@ -34,23 +34,9 @@ impl Tree {
     /// Iterates in depth-first order over the znodes that have many children, or at least half the
     /// maximum amount of data.
     pub(crate) fn large_znodes(&self) -> impl Iterator<Item = (&ZnodePath, &Znode)> {
-        let mut paths: Vec<&ZnodePath> = self.large.iter().collect();
+        let mut paths: Vec<&ZnodePath> = self.store.large().iter().collect();
         paths.sort_by(|a, b| a.as_str().split('/').cmp(b.as_str().split('/')));
         paths.into_iter().filter_map(move |path| Some((path, &**self.get(path.as_str())?)))
-    }
-
-    /// Updates the index after the znode at `path` was created, changed or deleted.
-    pub(in crate::tree) fn update_large_index(
-        &mut self,
-        path: &ZnodePath,
-        was_large: bool,
-        is_large: bool,
-    ) {
-        if is_large && !was_large {
-            self.large.insert(path.clone());
-        } else if was_large && !is_large {
-            self.large.remove(path);
-        }
     }
 }
 
@@ -95,10 +81,10 @@ mod tests {
 
         let found: Vec<&str> = tree.large_znodes().map(|(path, _)| path.as_str()).collect();
         assert_eq!(found, ["/a", "/a/0", "/a-b"]);
-        assert_eq!(via_snapshot(&tree).large, tree.large);
+        assert_eq!(via_snapshot(&tree).store.large(), tree.store.large());
 
         tree.unlink(&path("/a/0"));
         tree.replace_data(&path("/a-b"), None, None).unwrap();
-        assert!(tree.large.is_empty());
+        assert!(tree.store.large().is_empty());
     }
 }

@@ -256,7 +256,7 @@ impl Tree {
         let Some(quota) = self.quotas.get(root) else { return };
         let data = quota.to_data();
         let path = format!("{ROOT}{root}{STATS}");
-        self.update_data(&path, Some(data), |_| {});
+        self.overwrite_data(&path, data);
     }
 
     /// Returns the data to store when a client writes `requested` to `path`. A quota's stats znode

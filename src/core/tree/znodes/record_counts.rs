@@ -3,6 +3,7 @@
 
 use crate::registry::HEALTH;
 use crate::system::{DRAINS, EFFECTS, WITHDRAWN};
+use crate::tree::Tree;
 use crate::types::ZnodePath;
 
 /// The number of children of each folder of records.
@@ -28,6 +29,19 @@ impl RecordCounts {
             WITHDRAWN => Some(&mut self.withdrawals),
             _ => None,
         }
+    }
+}
+
+impl Tree {
+    /// Counts the records after a snapshot was loaded.
+    pub(in crate::tree) fn recount_records(&mut self) {
+        let count = |folder| self.get(folder).map_or(0, |folder| folder.num_children());
+        self.record_counts = RecordCounts {
+            drains: count(DRAINS),
+            effects: count(EFFECTS),
+            health: count(HEALTH),
+            withdrawals: count(WITHDRAWN),
+        };
     }
 }
 

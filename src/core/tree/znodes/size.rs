@@ -53,14 +53,14 @@ impl Tree {
     /// control lists, and sessions. Takes O(1).
     pub fn state_bytes(&self) -> u64 {
         let records = (self.znode_count() + self.session_count()) as u64;
-        self.data_bytes + self.acls.bytes + records * RECORD_OVERHEAD_BYTES
+        self.store.data_bytes() + self.store.acls().bytes + records * RECORD_OVERHEAD_BYTES
     }
 
     /// Returns a generous estimate of the size of a snapshot before compression. It includes the
     /// records of past requests, which have limits of their own. Takes O(1).
     pub fn snapshot_bytes(&self) -> u64 {
         let history_bytes = self.keys.deleted_bytes + self.watch_history.bytes();
-        self.state_bytes() + self.results.bytes + history_bytes as u64
+        self.state_bytes() + self.results.bytes() + history_bytes as u64
     }
 
     /// Returns about how much `op` can add to [`Tree::state_bytes`], or `None` if it stores
@@ -216,7 +216,7 @@ impl Tree {
     }
 
     fn acl_growth(&self, list: &[Acl]) -> u64 {
-        if self.acls.lists.contains_key(list) { 0 } else { acl_bytes(list) }
+        if self.store.acls().lists.contains_key(list) { 0 } else { acl_bytes(list) }
     }
 
     fn import_growth(&self, change: &ImportChange) -> Option<u64> {
