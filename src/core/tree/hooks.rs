@@ -7,17 +7,15 @@ use crate::types::ZnodePath;
 impl Tree {
     /// Runs after any znode was created.
     pub(super) fn after_create(&mut self, path: &ZnodePath, znode: &Znode) {
-        if let Some(count) = self.record_counts.counter_for(path) {
-            *count += 1;
-        }
+        self.registry.count_record(path, 1);
+        self.withdrawals.count_record(path, 1);
         self.after_change(path, None, Some(znode));
     }
 
     /// Runs after any znode was deleted.
     pub(super) fn after_delete(&mut self, path: &ZnodePath, znode: &Znode) {
-        if let Some(count) = self.record_counts.counter_for(path) {
-            *count -= 1;
-        }
+        self.registry.count_record(path, -1);
+        self.withdrawals.count_record(path, -1);
         self.after_change(path, Some(znode), None);
         self.record_deleted_acl(path, znode);
         self.record_deleted_lock(path, znode);
@@ -31,12 +29,7 @@ impl Tree {
         before: Option<&Znode>,
         after: Option<&Znode>,
     ) {
-        if let Some(znode) = before {
-            self.count_provider(path, znode, -1);
-        }
-        if let Some(znode) = after {
-            self.count_provider(path, znode, 1);
-        }
+        self.update_provider_count(path, before, after);
 
         self.update_quota_usage(path, self.quota_usage(before), self.quota_usage(after));
 
@@ -45,20 +38,8 @@ impl Tree {
         self.on_access_change(path);
         self.record_indirect_change(path);
         self.update_service_index(path, before, after);
-        self.update_consul_index(path, before, after);
-        self.keys.candidates.update(path, before, after);
-
-        if let Some(before) = before {
-            self.record_replacement(path, before, after);
-        }
-        if before.is_some() != after.is_some() {
-            // Recording a deletion may evict the oldest deleted keys. Note them beforehand, so that
-            // the watch history can record which ones were lost.
-            let oldest = if after.is_none() { self.oldest_deleted_keys(path) } else { Vec::new() };
-            self.update_key_index(path, after.is_some());
-            self.record_forgotten_keys(oldest);
-        }
-
+        self.consul.update(self.store.zxid(), path, before, after);
+        self.update_etcd_indexes(path, before, after);
         self.on_health_record_change(path, before, after);
     }
 

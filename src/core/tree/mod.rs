@@ -121,10 +121,8 @@ mod znodes;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::access::Access;
 use crate::limits::SESSIONS_MAX;
-use crate::policy::Policies;
-use crate::types::{Acl, FeatureLevel, Perms, ZnodePath, Zxid};
+use crate::types::{Acl, FeatureLevel, Perms, ZnodePath};
 
 pub use crate::identity::permits;
 pub use crate::policy::verdict::{ExpiryDecision, ProtectionState};
@@ -157,15 +155,18 @@ pub use znodes::quota::{Quota, QuotaLimits};
 pub use znodes::size::WritePriority;
 
 use consul::index::ConsulIndex;
+use discovery::index::RegistryIndex;
 use etcd::keys::KeyIndex;
 use etcd::watch_history::WatchHistory;
 use idempotency::Results;
 use mode::Settings;
 use origins::Origins;
+use permissions::changes::PermissionChanges;
+use permissions::lifted::LiftedPolicies;
+use policies::ParsedRules;
+use sites::withdrawals::Withdrawals;
 use store::Store;
-use store::path_table::PathTable;
 use znodes::quota::Quotas;
-use znodes::record_counts::RecordCounts;
 
 /// The znodes that always exist and cannot be deleted, parents first.
 const BUILT_IN: [&str; 4] = ["/", "/zookeeper", CONFIG, "/zookeeper/quota"];
@@ -175,7 +176,9 @@ const CONFIG: &str = "/zookeeper/config";
 /// The replicated state at one zxid. Cloning is O(1).
 #[derive(Clone)]
 pub struct Tree {
+    /// The znodes and sessions.
     store: Store,
+    /// The last accepted transaction from each node.
     origins: Origins,
     /// The stored results of transactions with idempotency keys.
     results: Results,
@@ -183,25 +186,20 @@ pub struct Tree {
     level: FeatureLevel,
     settings: Settings,
 
-    /// Derived from the znodes under `/zookeeper/quota` and the subtrees that they limit.
     quotas: Quotas,
-    /// Derived from the znodes under `/roost/policies`.
-    policies: Policies,
-    /// Derived from the znodes under `/roost/access`.
-    access: Access,
-    permission_changes: permissions::changes::PermissionChanges,
-    lifted_policies: Arc<permissions::lifted::LiftedPolicies>,
-    /// The number of providers among the children of each path that has any. Derived from the
-    /// ephemeral znodes.
-    providers: PathTable<u64>,
-    /// Derived from the znodes in service lists.
-    services: Services,
-    record_counts: RecordCounts,
-    /// See [`Tree::last_indirect_change`]. Replicas may differ in this field.
-    last_indirect_change: Zxid,
+    rules: ParsedRules,
+    permission_changes: PermissionChanges,
+    lifted_policies: Arc<LiftedPolicies>,
+
+    registry: RegistryIndex,
+    /// The index of etcd's keys.
     keys: KeyIndex,
-    consul: ConsulIndex,
+    /// What etcd's resumed watches need to know about the past. Permissions and Consul's locks
+    /// keep tables here too.
     watch_history: WatchHistory,
+    consul: ConsulIndex,
+    /// The lists that the evacuation of a site has withdrawn.
+    withdrawals: Withdrawals,
 }
 
 impl fmt::Debug for Tree {
@@ -266,20 +264,17 @@ impl Tree {
             store: Store::new(sessions_max),
             origins: Origins::default(),
             results: Results::default(),
-            quotas: Quotas::new(),
-            policies: Policies::default(),
-            access: Access::default(),
-            permission_changes: Default::default(),
-            lifted_policies: Arc::default(),
-            providers: PathTable::default(),
-            services: Services::default(),
-            record_counts: RecordCounts::default(),
-            last_indirect_change: Zxid(0),
-            keys: KeyIndex::default(),
-            consul: ConsulIndex::default(),
-            watch_history: WatchHistory::default(),
             level: 0,
             settings: Settings::default(),
+            quotas: Quotas::default(),
+            rules: ParsedRules::default(),
+            permission_changes: PermissionChanges::default(),
+            lifted_policies: Arc::default(),
+            registry: RegistryIndex::default(),
+            keys: KeyIndex::default(),
+            watch_history: WatchHistory::default(),
+            consul: ConsulIndex::default(),
+            withdrawals: Withdrawals::default(),
         }
     }
 }

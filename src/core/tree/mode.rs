@@ -120,7 +120,7 @@ impl Tree {
 
         for list in self.services().all_after(None).flat_map(|(_, _, lists)| lists.iter()) {
             let path = list.as_str();
-            if !self.providers.contains_key(path) {
+            if !self.registry.has_providers(path) {
                 continue;
             }
             if self.policies().removal(path).is_some() != after.policies().removal(path).is_some() {

@@ -7,15 +7,24 @@ use crate::registry::{Edition, Layouts, is_etcd_path};
 use crate::system::LINKS;
 use crate::types::{AclId, Feature, ZnodePath, Zxid};
 
+/// The policies and permissions, parsed from their znodes.
+#[derive(Clone, Default)]
+pub(super) struct ParsedRules {
+    /// Derived from the znodes under `/roost/policies`.
+    policies: Policies,
+    /// Derived from the znodes under `/roost/access`.
+    access: Access,
+}
+
 impl Tree {
     /// Returns the valid policies.
     pub fn policies(&self) -> &Policies {
-        &self.policies
+        &self.rules.policies
     }
 
     /// Returns the layouts in which services are discovered.
     pub fn layouts(&self) -> &Layouts {
-        self.policies.layouts()
+        self.rules.policies.layouts()
     }
 
     /// Returns the rules for parsing registrations at the active feature level.
@@ -29,7 +38,7 @@ impl Tree {
         self.reload_link(path);
 
         let Some((kind, name)) = policy::parse_path(path.as_str()) else { return };
-        let before = self.policies.clone();
+        let before = self.rules.policies.clone();
         self.reload_policy(path);
 
         if kind == Kind::History {
@@ -47,10 +56,11 @@ impl Tree {
 
         if kind == Kind::Layout {
             let before = self.layouts().clone();
-            self.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
+            self.rules.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
             if before != *self.layouts() {
-                self.access.set_layouts(self.policies.layouts());
-                if self.access.has_service_grants() || self.policies.restricts_subscribing_by_name()
+                self.rules.access.set_layouts(self.rules.policies.layouts());
+                if self.rules.access.has_service_grants()
+                    || self.rules.policies.restricts_subscribing_by_name()
                 {
                     // A name now covers other paths.
                     self.record_rule_change();
@@ -84,7 +94,9 @@ impl Tree {
     /// Tells the policies whether a site is linked, if `path` is the record of a link.
     fn reload_link(&mut self, path: &ZnodePath) {
         if path.as_str().starts_with(LINKS) && path.parent_str() == Some(LINKS) {
-            self.policies.set_linked(path.name(), self.store.znodes().get(path.as_str()).is_some());
+            self.rules
+                .policies
+                .set_linked(path.name(), self.store.znodes().get(path.as_str()).is_some());
         }
     }
 
@@ -106,8 +118,8 @@ impl Tree {
         });
 
         match policy.filter(|policy| !legacy::ignores_policy(self, policy)) {
-            Some(policy) => self.policies.set(kind, name, policy),
-            None => self.policies.remove(kind, name),
+            Some(policy) => self.rules.policies.set(kind, name, policy),
+            None => self.rules.policies.remove(kind, name),
         }
     }
 
@@ -124,16 +136,16 @@ impl Tree {
         for path in &self.paths_below(policy::ROOT) {
             self.reload_policy(path);
         }
-        self.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
-        self.policies.set_mode(self.mode());
-        self.policies.set_third_edition(self.edition() == Edition::Third);
+        self.rules.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
+        self.rules.policies.set_mode(self.mode());
+        self.rules.policies.set_third_edition(self.edition() == Edition::Third);
         if self.has(Feature::Sites) {
-            self.policies.enable_copied_keys();
+            self.rules.policies.enable_copied_keys();
         }
         if self.settings.has_textbook_layout {
-            self.policies.enable_textbook_layout(self.has(Feature::TextbookDetails));
+            self.rules.policies.enable_textbook_layout(self.has(Feature::TextbookDetails));
         }
-        self.access.set_layouts(self.policies.layouts());
+        self.rules.access.set_layouts(self.rules.policies.layouts());
 
         for path in &self.paths_below(LINKS) {
             self.reload_link(path);
@@ -145,15 +157,15 @@ impl Tree {
 
     /// Returns the users and their permissions.
     pub fn access(&self) -> &Access {
-        &self.access
+        &self.rules.access
     }
 
     /// Returns whether a client has `right` at `path`. Always true unless authentication is
     /// required.
     pub fn may(&self, authority: &[AclId], path: &str, right: Right) -> bool {
-        self.access.may(authority, path, right)
+        self.rules.access.may(authority, path, right)
             || (is_etcd_path(path)
-                && self.access.may_by_name(authority, path, right)
+                && self.rules.access.may_by_name(authority, path, right)
                 && self.name_covers_key(path, right))
             || (right == Right::Read && self.manages_policy_at(authority, path))
     }
@@ -162,7 +174,7 @@ impl Tree {
     pub(super) fn on_access_change(&mut self, path: &ZnodePath) {
         if access::is_block_path(path.as_str()) {
             let data = self.store.znodes().get(path.as_str()).and_then(|znode| znode.data());
-            return self.access.apply_block(path.as_str(), data.map(|data| &data[..]));
+            return self.rules.access.apply_block(path.as_str(), data.map(|data| &data[..]));
         }
 
         let Some(place) = access::classify_path(path.as_str()) else { return };
@@ -174,11 +186,11 @@ impl Tree {
         });
         let is_grant = matches!(place, AccessZnode::Grant(_));
         let record = record.filter(|it| !is_grant || !legacy::ignores_grant(self, it.data));
-        self.access.apply(place, record);
+        self.rules.access.apply(place, record);
 
         if let AccessZnode::User(name) = place {
-            let groups = self.access.user(name).into_iter().flat_map(|user| &user.groups);
-            self.policies.set_groups(name, groups);
+            let groups = self.rules.access.user(name).into_iter().flat_map(|user| &user.groups);
+            self.rules.policies.set_groups(name, groups);
         }
         self.record_rule_change();
     }

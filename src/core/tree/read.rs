@@ -61,7 +61,7 @@ impl Tree {
         }
 
         let list = path.parent_str().filter(|parent| self.services().list(parent).is_some());
-        may_subscribe(&self.policies, path.as_str(), Reach::Znode, authority)
+        may_subscribe(self.policies(), path.as_str(), Reach::Znode, authority)
             && list.is_none_or(|list| self.admits_child(list, path.as_str(), authority))
     }
 

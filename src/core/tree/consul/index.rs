@@ -7,10 +7,11 @@ use super::ties::read_ties;
 use crate::tree::{Tree, Znode};
 use crate::types::{CONSUL_KEYS, CONSUL_SESSIONS, ZnodePath, Zxid, is_consul_path};
 
+/// The indexes of Consul's keys and sessions.
 #[derive(Clone, Default)]
 pub(in crate::tree) struct ConsulIndex {
     /// The last transaction that created, changed or deleted a znode under [`CONSUL_KEYS`].
-    pub(in crate::tree) last_key_change: Zxid,
+    pub(super) last_key_change: Zxid,
     pub(super) ties: OrdSet<IndexedTie>,
 }
 
@@ -23,10 +24,23 @@ pub(super) struct IndexedTie {
     pub(super) record: ZnodePath,
 }
 
-impl Tree {
-    /// Updates the index after a znode was created, changed or deleted.
-    pub(in crate::tree) fn update_consul_index(
+impl ConsulIndex {
+    /// Builds the index after a snapshot was loaded. Takes O(keys and sessions).
+    pub(in crate::tree) fn from_tree(tree: &Tree) -> ConsulIndex {
+        let changes = tree.descendants(CONSUL_KEYS).map(|(_, znode)| last_change(znode));
+        let last_key_change = changes.max().unwrap_or_default();
+
+        let mut index = ConsulIndex { last_key_change, ties: OrdSet::new() };
+        for (path, record) in tree.descendants(CONSUL_SESSIONS) {
+            index.update(tree.zxid(), path, None, Some(record));
+        }
+        index
+    }
+
+    /// Updates the index after the transaction `zxid` has created, changed or deleted a znode.
+    pub(in crate::tree) fn update(
         &mut self,
+        zxid: Zxid,
         path: &ZnodePath,
         before: Option<&Znode>,
         after: Option<&Znode>,
@@ -36,25 +50,14 @@ impl Tree {
         }
 
         if path.as_str().starts_with(CONSUL_KEYS) {
-            self.consul.last_key_change = self.zxid();
+            self.last_key_change = zxid;
         } else if path.parent_str() == Some(CONSUL_SESSIONS) {
             for tie in before.into_iter().flat_map(read_ties) {
-                self.consul.ties.remove(&IndexedTie { target: tie.target, record: path.clone() });
+                self.ties.remove(&IndexedTie { target: tie.target, record: path.clone() });
             }
             for tie in after.into_iter().flat_map(read_ties) {
-                self.consul.ties.insert(IndexedTie { target: tie.target, record: path.clone() });
+                self.ties.insert(IndexedTie { target: tie.target, record: path.clone() });
             }
-        }
-    }
-
-    /// Builds the index after a snapshot was loaded. Takes O(keys and sessions).
-    pub(in crate::tree) fn rebuild_consul_index(&mut self) {
-        let changes = self.descendants(CONSUL_KEYS).map(|(_, znode)| last_change(znode));
-        self.consul.last_key_change = changes.max().unwrap_or_default();
-
-        let loaded = self.clone();
-        for (path, record) in loaded.descendants(CONSUL_SESSIONS) {
-            self.update_consul_index(path, None, Some(record));
         }
     }
 }

@@ -255,7 +255,7 @@ impl Tree {
 
     /// Returns whether health records may exist. Callers use this to skip lookups.
     pub(in crate::tree) fn has_health_records(&self) -> bool {
-        self.record_counts.health > 0
+        self.registry.record_counts.health > 0
     }
 
     /// Returns the health record of the instance that was registered at `path` by `czxid`, and the
@@ -320,7 +320,8 @@ impl Tree {
                 .is_some_and(|list| list.layout.has_rules() && list.category == Category::Provider)
                 && parent_of(path.as_str()) == service_path
         };
-        let lists = self.services.lists(list.namespace, &list.service).iter().filter(is_governed);
+        let lists =
+            self.registry.services.lists(list.namespace, &list.service).iter().filter(is_governed);
 
         let selected: Vec<(ZnodePath, Zxid)> = lists
             .filter_map(|list| self.get(list.as_str()))

@@ -164,7 +164,7 @@ impl Tree {
         !self.policies().has_none(Kind::Overrides)
             || self.has_effects()
             || self.has_withdrawals()
-            || self.record_counts.drains > 0
+            || self.registry.record_counts.drains > 0
     }
 
     /// Like [`Tree::may_have_overrides`], for one registration. In a deployment, the drains of the

@@ -38,7 +38,7 @@ impl Tree {
         service: &'a str,
         cluster_ms: u64,
     ) -> Option<ProtectionState<'a>> {
-        let (policy, removal, mode) = self.policies.removal(service)?;
+        let (policy, removal, mode) = self.policies().removal(service)?;
         let (present, lost) = self.providers(service, cluster_ms);
         let budget = removal.budget(present.saturating_add(lost), self.has(Feature::DeadPrograms));
         Some(ProtectionState { service, policy, removal, mode, present, lost, budget })
@@ -47,7 +47,7 @@ impl Tree {
     /// Returns how many providers `service` has, and how many have expired within the window. Works
     /// whether or not a policy applies.
     pub fn providers(&self, service: &str, cluster_ms: u64) -> (u64, u64) {
-        let present = self.providers.get(service).copied().unwrap_or(0);
+        let present = self.registry.providers.get(service).copied().unwrap_or(0);
         (present, self.recent_losses(service, cluster_ms))
     }
 
@@ -252,7 +252,7 @@ impl Tree {
     /// its client after a restore.
     pub(in crate::tree) fn yields_to_successor(&self, path: &ZnodePath) -> bool {
         let list = path.parent_str().unwrap_or_default();
-        let is_protected = !self.mode().is_strict() || self.policies.removal(list).is_some();
+        let is_protected = !self.mode().is_strict() || self.policies().removal(list).is_some();
         is_protected && !self.is_unprotected_textbook_entry(path)
     }
 
@@ -294,31 +294,46 @@ impl Tree {
         }
     }
 
+    /// Updates the provider counts after the znode at `path` changed from `before` to `after`.
+    pub(in crate::tree) fn update_provider_count(
+        &mut self,
+        path: &ZnodePath,
+        before: Option<&Znode>,
+        after: Option<&Znode>,
+    ) {
+        if let Some(znode) = before {
+            self.count_provider(path, znode, -1);
+        }
+        if let Some(znode) = after {
+            self.count_provider(path, znode, 1);
+        }
+    }
+
     /// Adds `delta` to the provider count of the service if `znode` is a provider that is not gone.
     /// `delta` is 1 for a znode that was added and -1 for one that was removed.
-    pub(in crate::tree) fn count_provider(&mut self, path: &ZnodePath, znode: &Znode, delta: i64) {
+    fn count_provider(&mut self, path: &ZnodePath, znode: &Znode, delta: i64) {
         if self.is_provider(path, znode) && self.health(path, znode.czxid).0 != Health::Gone {
             self.adjust_provider_count(path, delta);
         }
     }
 
     /// Adds `delta` to the provider count of the parent of `path`. A count of zero is not stored.
-    pub(in crate::tree) fn adjust_provider_count(&mut self, path: &ZnodePath, delta: i64) {
+    pub(super) fn adjust_provider_count(&mut self, path: &ZnodePath, delta: i64) {
         let Some(service) = path.parent() else { return };
-        let current = self.providers.get(service.as_str()).copied().unwrap_or(0);
+        let current = self.registry.providers.get(service.as_str()).copied().unwrap_or(0);
 
         let count = current.saturating_add_signed(delta);
         if count == 0 {
-            self.providers.remove(service.as_str());
+            self.registry.providers.remove(service.as_str());
         } else {
-            self.providers.insert(service, count);
+            self.registry.providers.insert(service, count);
         }
     }
 
     /// Recounts all providers, after a snapshot was loaded or the definition of a provider changed.
     /// Takes O(ephemeral znodes).
     pub(in crate::tree) fn recount_providers(&mut self) {
-        self.providers = PathTable::default();
+        self.registry.providers = PathTable::default();
 
         let paths: Vec<ZnodePath> = self
             .store
@@ -342,7 +357,7 @@ impl Tree {
             let is_provider =
                 self.get(path.as_str()).is_some_and(|znode| self.is_provider(path, znode));
             if let Some(service) = path.parent().filter(|_| is_provider)
-                && self.policies.removal(service.as_str()).is_some()
+                && self.policies().removal(service.as_str()).is_some()
             {
                 *providers.entry(service).or_default() += 1;
             }
@@ -431,7 +446,7 @@ impl Tree {
     /// Adds `stakes` to each service's loss record for the current second.
     fn record_losses(&mut self, stakes: &BTreeMap<ZnodePath, u64>) {
         for (service, providers) in stakes {
-            let Some((_, removal, _)) = self.policies.removal(service.as_str()) else { continue };
+            let Some((_, removal, _)) = self.policies().removal(service.as_str()) else { continue };
             let renewed_ms = self.cluster_ms();
             let ttl_ms = removal.window_ms;
 

@@ -35,19 +35,19 @@ impl Tree {
     /// revision of its lists: a change to permissions, to an effect record or to a site's link.
     /// Loading a snapshot counts as such a change, so the result is only meaningful on this node.
     pub fn last_indirect_change(&self) -> Zxid {
-        self.last_indirect_change.max(self.last_permission_change())
+        self.registry.last_indirect_change.max(self.last_permission_change())
     }
 
     /// Keeps [`Tree::last_indirect_change`] up to date after the znode at `path` has changed.
     pub(in crate::tree) fn record_indirect_change(&mut self, path: &ZnodePath) {
         if path.as_str().starts_with(EFFECTS) || path.as_str().starts_with(LINKS) {
-            self.last_indirect_change = self.zxid();
+            self.registry.last_indirect_change = self.zxid();
         }
     }
 
     /// Returns whether any effect records exist.
     pub(in crate::tree) fn has_effects(&self) -> bool {
-        self.record_counts.effects > 0
+        self.registry.record_counts.effects > 0
     }
 
     /// Returns the effect record for the registration at `path`, if an override or a drain has

@@ -59,7 +59,7 @@ impl Tree {
     /// Remembers the registration at `path`, which the session `by` is about to delete, if it is
     /// drained and its client may be registering again.
     pub(in crate::tree) fn record_drained_deletion(&mut self, path: &ZnodePath, by: SessionId) {
-        if self.record_counts.drains == 0 {
+        if self.registry.record_counts.drains == 0 {
             return;
         }
 
@@ -125,7 +125,7 @@ impl Tree {
         path: &ZnodePath,
         owner: Option<SessionId>,
     ) -> Option<(ZnodePath, Drain, DrainedClient)> {
-        if self.record_counts.drains == 0 || !self.has(Feature::RestartsInSessions) {
+        if self.registry.record_counts.drains == 0 || !self.has(Feature::RestartsInSessions) {
             return None;
         }
 

@@ -7,7 +7,8 @@ use imbl::ordmap::DiffItem;
 
 use crate::registry::{self, Category, CheckedService, Health, LayoutKind, Layouts};
 use crate::tree::store::path_set::PathSet;
-use crate::tree::{PathTable, Tree, Znode};
+use crate::tree::store::path_table::PathTable;
+use crate::tree::{Tree, Znode};
 use crate::types::{KEYS, ZnodePath, Zxid, registering_owner};
 
 /// A summary of a list, without its entries. It can be recomputed from the znodes.
@@ -261,7 +262,7 @@ impl Znode {
 impl Tree {
     /// Returns the lists of all services.
     pub fn services(&self) -> &Services {
-        &self.services
+        &self.registry.services
     }
 
     /// Like [`Znode::is_entry_of`], by the rules of the active feature level. This is what the
@@ -282,7 +283,7 @@ impl Tree {
         after: Option<&Znode>,
     ) {
         let Some(parent) = path.parent_str() else { return };
-        let layouts = self.policies.layouts().clone();
+        let layouts = self.policies().layouts().clone();
 
         // The znode may be an entry of a list.
         if let Some(list) = layouts.list_at(parent) {
@@ -293,7 +294,7 @@ impl Tree {
                 self.count_registrations(path, &list, old_entry.is_some(), new_entry.is_some());
             } else if before.is_some() != after.is_some() {
                 let delta = if after.is_some() { 1 } else { -1 };
-                self.services.count_child(parent, &list, path.name(), delta);
+                self.registry.services.count_child(parent, &list, path.name(), delta);
             }
 
             if list.layout.is_entry(path.name()) {
@@ -322,9 +323,9 @@ impl Tree {
             _ if list.layout == LayoutKind::Etcd => {}
             Some(znode) => {
                 let state = ListState { revision: znode.czxid, ..ListState::default() };
-                self.services.insert_list(path, &list, state);
+                self.registry.services.insert_list(path, &list, state);
             }
-            None => self.services.remove_list(path.as_str(), &list),
+            None => self.registry.services.remove_list(path.as_str(), &list),
         }
     }
 
@@ -342,15 +343,15 @@ impl Tree {
         }
 
         let Some(directory) = path.parent() else { return };
-        if self.services.list(directory.as_str()).is_none() {
-            self.services.insert_list(&directory, list, ListState::default());
+        if self.registry.services.list(directory.as_str()).is_none() {
+            self.registry.services.insert_list(&directory, list, ListState::default());
         }
 
-        let Some(state) = self.services.lists.get_mut(directory.as_str()) else { return };
+        let Some(state) = self.registry.services.lists.get_mut(directory.as_str()) else { return };
         state.registered += usize::from(is_registration);
         state.registered -= usize::from(was_registration);
         if state.registered == 0 {
-            self.services.remove_list(directory.as_str(), list);
+            self.registry.services.remove_list(directory.as_str(), list);
         }
     }
 
@@ -363,7 +364,7 @@ impl Tree {
         after: Option<EntryStamp>,
     ) {
         let Some(parent) = path.parent_str() else { return };
-        if let Some(state) = self.services.lists.get_mut(parent) {
+        if let Some(state) = self.registry.services.lists.get_mut(parent) {
             state.revision = self.store.zxid();
             replace_stamp(state, path, before, after);
         }
@@ -371,7 +372,7 @@ impl Tree {
 
     /// Advances the revision of the list at `path`, whose `pzxid` has changed.
     pub(in crate::tree) fn advance_list_revision(&mut self, path: &str) {
-        if let Some(state) = self.services.lists.get_mut(path) {
+        if let Some(state) = self.registry.services.lists.get_mut(path) {
             state.revision = self.store.zxid();
         }
     }
@@ -424,7 +425,7 @@ impl Tree {
         // Reindex each affected root, in the default namespace and in all others.
         let namespaces = self.get("/ns").into_iter().flat_map(|ns_root| ns_root.children());
         let namespaces = namespaces.map(ZnodePath::as_str);
-        let mut services = self.services.clone();
+        let mut services = self.registry.services.clone();
         for prefix in [""].into_iter().chain(namespaces) {
             for root in &roots {
                 for (path, znode) in self.descendants(&format!("{prefix}{root}")) {
@@ -436,7 +437,7 @@ impl Tree {
             }
         }
 
-        self.services = services;
+        self.registry.services = services;
     }
 
     /// Computes the state of the list `znode` from its children.

@@ -14,7 +14,7 @@ use crate::types::{Data, KeyOrder, KeyProjection, KeyQuery, KeyRange, ZnodePath,
 /// The keys that a conditional transaction has attached to a lease. Other keys are left out, so
 /// that writing them costs nothing extra.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::tree) struct CandidateIndex {
+pub(super) struct CandidateIndex {
     /// The directory, the creation revision and the key of each candidate.
     by_creation: OrdSet<(ZnodePath, Zxid, Data)>,
     /// The number of candidates in each directory that has any.
@@ -30,7 +30,7 @@ pub(super) struct Shortlist<'a> {
 
 impl CandidateIndex {
     /// Updates the index after the znode at `path` changed. `None` means that it does not exist.
-    pub(in crate::tree) fn update(
+    pub(super) fn update(
         &mut self,
         path: &ZnodePath,
         before: Option<&Znode>,

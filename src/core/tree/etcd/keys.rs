@@ -17,6 +17,7 @@ use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, KEYS, KeyChange, KeyProjection, KeyQuery,
     KeyRange, KeyRequest, KeyState, KeyTxn, KeyTxnReply, Perms, SessionId, Stat, ZnodePath, Zxid,
+    ensure,
 };
 
 /// An index of the existing keys and the most recently deleted ones.
@@ -29,19 +30,19 @@ pub(in crate::tree) struct KeyIndex {
     deleted: OrdSet<(Zxid, Data)>,
 
     /// The total length of the keys in `deleted`.
-    pub(in crate::tree) deleted_bytes: usize,
+    deleted_bytes: usize,
     /// The sum of the hashes of `deleted`.
     rolling_hash: RecordHash,
     /// The zxid of the latest deletion of each key in `deleted`.
     last_deleted: OrdMap<Data, Zxid>,
     /// The keys in `present` that ranges leave out. Derived from their `KeyState`.
     hidden: OrdSet<Data>,
-    pub(in crate::tree) candidates: CandidateIndex,
+    pub(super) candidates: CandidateIndex,
 }
 
 impl KeyIndex {
     /// Iterates over the existing keys in `range`, including hidden ones.
-    pub(in crate::tree) fn within(
+    pub(super) fn within(
         &self,
         range: &KeyRange,
     ) -> impl DoubleEndedIterator<Item = (&Data, &ZnodePath)> {
@@ -49,7 +50,7 @@ impl KeyIndex {
     }
 
     /// Iterates over the keys that `query` can see.
-    pub(in crate::tree) fn visible_to<'a>(
+    pub(super) fn visible_to<'a>(
         &'a self,
         query: &'a KeyQuery,
     ) -> impl DoubleEndedIterator<Item = (&'a Data, &'a ZnodePath)> {
@@ -57,11 +58,11 @@ impl KeyIndex {
         self.within(&query.range).filter(move |(key, _)| !hides || !self.hidden.contains(*key))
     }
 
-    pub(in crate::tree) fn is_hidden(&self, key: &Data) -> bool {
+    pub(super) fn is_hidden(&self, key: &Data) -> bool {
         self.hidden.contains(key)
     }
 
-    pub(in crate::tree) fn set_hidden(&mut self, key: Data, is_hidden: bool) {
+    fn set_hidden(&mut self, key: Data, is_hidden: bool) {
         if is_hidden {
             self.hidden.insert(key);
         } else if self.hidden.contains(&key) {
@@ -75,7 +76,7 @@ impl KeyIndex {
     }
 
     /// Records a deleted key and evicts the oldest deletions if a limit is exceeded.
-    pub(in crate::tree) fn add_deleted(&mut self, zxid: Zxid, key: Data) {
+    fn add_deleted(&mut self, zxid: Zxid, key: Data) {
         let hash = hash_deleted_key(zxid, &key);
         let bytes = key.len();
 
@@ -110,6 +111,11 @@ impl KeyIndex {
         self.deleted.range((from, Bound::Unbounded))
     }
 
+    /// Returns the total length of the deleted keys.
+    pub(in crate::tree) fn deleted_bytes(&self) -> usize {
+        self.deleted_bytes
+    }
+
     pub(in crate::tree) fn rolling_hash(&self) -> RecordHash {
         self.rolling_hash
     }
@@ -126,9 +132,31 @@ fn hash_deleted_key(zxid: Zxid, key: &[u8]) -> RecordHash {
 }
 
 impl Tree {
+    /// Updates the indexes and the watch history after the znode at `path` changed from `before` to
+    /// `after`, where `None` means that it does not exist.
+    pub(in crate::tree) fn update_etcd_indexes(
+        &mut self,
+        path: &ZnodePath,
+        before: Option<&Znode>,
+        after: Option<&Znode>,
+    ) {
+        self.keys.candidates.update(path, before, after);
+
+        if let Some(before) = before {
+            self.record_replacement(path, before, after);
+        }
+        if before.is_some() != after.is_some() {
+            // Recording a deletion may evict the oldest deleted keys. Note them beforehand, so that
+            // the watch history can record which ones were lost.
+            let oldest = if after.is_none() { self.oldest_deleted_keys(path) } else { Vec::new() };
+            self.update_key_index(path, after.is_some());
+            self.record_forgotten_keys(oldest);
+        }
+    }
+
     /// Updates the key index after the znode at `path` was created or deleted. Returns quickly if
     /// the znode is not a key.
-    pub(in crate::tree) fn update_key_index(&mut self, path: &ZnodePath, exists: bool) {
+    fn update_key_index(&mut self, path: &ZnodePath, exists: bool) {
         let Some(key) = path.key() else { return };
         if exists {
             self.keys.present.insert(key, path.clone());
@@ -168,6 +196,23 @@ impl Tree {
         self.keys.last_deleted = OrdMap::new();
 
         self.begin_deleted_keys();
+    }
+
+    /// Adds a deleted key from a snapshot. Fails if it is out of range or out of order.
+    pub(in crate::tree) fn load_deleted_key(
+        &mut self,
+        zxid: Zxid,
+        key: Data,
+    ) -> Result<(), String> {
+        let last = self.keys.deleted(Bound::Unbounded).next_back();
+        let is_next = last.is_none_or(|last| *last < (zxid, key.clone()));
+        ensure!(
+            is_next && zxid <= self.zxid(),
+            "the deleted key of zxid {zxid} is out of range or out of order"
+        );
+
+        self.keys.add_deleted(zxid, key);
+        Ok(())
     }
 
     /// Rebuilds the key index after a snapshot was loaded. Takes O(znodes under [`KEYS`]).

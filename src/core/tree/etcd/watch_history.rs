@@ -321,7 +321,7 @@ impl Tree {
     }
 
     /// Records that the znode at `path` was changed, or deleted if `after` is `None`.
-    pub(in crate::tree) fn record_replacement(
+    pub(super) fn record_replacement(
         &mut self,
         path: &ZnodePath,
         before: &Znode,
@@ -393,7 +393,7 @@ impl Tree {
         }
 
         let mut names = BTreeSet::new();
-        for path in self.services.named("", "", "").flat_map(|(_, lists)| lists.iter()) {
+        for path in self.services().named("", "", "").flat_map(|(_, lists)| lists.iter()) {
             let old_list = before.list_at(path.as_str());
             let new_list = self.layouts().list_at(path.as_str());
             let Some(znode) = self.get(path.as_str()).filter(|_| old_list != new_list) else {
@@ -416,7 +416,7 @@ impl Tree {
 
     /// Returns the entries that the list of deleted keys may evict when the key at `path` is added.
     /// Pass them to [`Tree::record_forgotten_keys`] after adding the key.
-    pub(in crate::tree) fn oldest_deleted_keys(&self, path: &ZnodePath) -> Vec<(Zxid, Data)> {
+    pub(super) fn oldest_deleted_keys(&self, path: &ZnodePath) -> Vec<(Zxid, Data)> {
         let mut oldest = Vec::new();
         let Some(key) = path.key().filter(|_| self.has(Feature::WatchHistory)) else {
             return oldest;
@@ -434,7 +434,7 @@ impl Tree {
     }
 
     /// Records the directories of those `candidates` that the list of deleted keys has evicted.
-    pub(in crate::tree) fn record_forgotten_keys(&mut self, candidates: Vec<(Zxid, Data)>) {
+    pub(super) fn record_forgotten_keys(&mut self, candidates: Vec<(Zxid, Data)>) {
         for candidate in candidates {
             let oldest = self.keys.deleted(Bound::Unbounded).next();
             if oldest.is_some_and(|oldest| *oldest <= candidate) {

@@ -64,6 +64,7 @@ impl Tree {
     /// before that change.
     pub(in crate::tree) fn record_lifted_policy(&mut self, name: &str, before: Policies) {
         let zxid = self.zxid();
+        let policies = self.policies().clone();
         let lifted = Arc::make_mut(&mut self.lifted_policies);
 
         // A transaction can delete a policy and create it again. Only its outcome counts.
@@ -71,7 +72,7 @@ impl Tree {
         let (_, before) = lifted.latest.get_or_insert((zxid, before));
 
         let old = before.get(Kind::History, name);
-        let new = self.policies.get(Kind::History, name);
+        let new = policies.get(Kind::History, name);
         if old.map(effect) == new.map(effect) {
             return;
         }

@@ -32,7 +32,8 @@ impl Tree {
     /// Like [`Tree::may`], for a `path` that is known to be, or to have been, a list of a service
     /// or a registration.
     pub fn may_in_service(&self, authority: &[AclId], path: &str, right: Right) -> bool {
-        self.access.may(authority, path, right) || self.access.may_by_name(authority, path, right)
+        self.access().may(authority, path, right)
+            || self.access().may_by_name(authority, path, right)
     }
 
     /// Returns whether a grant of `right` on a service's name extends to the etcd key or directory
@@ -59,8 +60,8 @@ impl Tree {
         path: &str,
         after: Option<&StoredEntry<'_>>,
     ) -> Result<(), Code> {
-        let needs_name = self.access.may_by_name(authority, path, Right::Register)
-            && !self.access.may(authority, path, Right::Register);
+        let needs_name = self.access().may_by_name(authority, path, Right::Register)
+            && !self.access().may(authority, path, Right::Register);
         if !needs_name || self.is_registration_write(path, after) {
             Ok(())
         } else {
@@ -107,10 +108,10 @@ impl Tree {
         is_read: impl Fn(&ZnodePath) -> bool,
     ) -> Option<Denial> {
         let denial =
-            |path: &str, reach| policy::subscribe_denial(&self.policies, path, reach, authority);
+            |path: &str, reach| policy::subscribe_denial(self.policies(), path, reach, authority);
         let by_path = denial(path, reach);
         if !(path.ends_with(KEYS) || is_etcd_path(path))
-            || !self.policies.restricts_subscribing_by_name()
+            || !self.policies().restricts_subscribing_by_name()
         {
             return by_path;
         }
@@ -121,7 +122,7 @@ impl Tree {
         } else if reach == Reach::Children && self.services().list(path).is_some() {
             lists.push(path);
         } else if reach == Reach::Subtree {
-            let denied = policy::services_denied_to(&self.policies, authority);
+            let denied = policy::services_denied_to(self.policies(), authority);
             let all = denied.iter().flat_map(|services| self.instance_lists_in_any_case(services));
             let revealed = all.filter(|list| list.self_and_ancestors().any(|above| above == path));
             lists.extend(revealed.filter(|list| is_read(list)).map(|list| list.as_str()));
@@ -129,7 +130,7 @@ impl Tree {
 
         let by_name = lists
             .into_iter()
-            .filter_map(|list| policy::subscribe_denial_by_name(&self.policies, list, authority));
+            .filter_map(|list| policy::subscribe_denial_by_name(self.policies(), list, authority));
         by_path.into_iter().chain(by_name).min_by_key(|denial| !denial.is_enforced)
     }
 
@@ -137,7 +138,7 @@ impl Tree {
     /// hides from a client. A watch may have been admitted before the service had any keys.
     pub fn hides_key_event(&self, event: &Event, authority: &[AclId]) -> bool {
         let path = event.path.as_str();
-        if !self.policies.restricts_subscribing_by_name() || !is_etcd_path(path) {
+        if !self.policies().restricts_subscribing_by_name() || !is_etcd_path(path) {
             return false;
         }
 
@@ -149,7 +150,7 @@ impl Tree {
             is_conditional: event.is_conditional(),
         };
         let list = event.path.parent_str().unwrap_or(KEYS);
-        let denial = policy::subscribe_denial_by_name(&self.policies, list, authority);
+        let denial = policy::subscribe_denial_by_name(self.policies(), list, authority);
         denial.is_some_and(|denial| denial.is_enforced)
             && self.layouts().role(&entry) == EntryRole::Instance
     }
@@ -161,13 +162,13 @@ impl Tree {
         path: &str,
         authority: &[AclId],
     ) -> bool {
-        if policy::may_subscribe(&self.policies, list, Reach::Entries, authority) {
+        if policy::may_subscribe(self.policies(), list, Reach::Entries, authority) {
             return true;
         }
 
         // A deleted key may have been a registration.
         let is_plain_key =
             is_etcd_path(path) && self.get(path).is_some() && !self.is_key_registration(path);
-        is_plain_key && policy::may_subscribe_by_path(&self.policies, list, authority)
+        is_plain_key && policy::may_subscribe_by_path(self.policies(), list, authority)
     }
 }

@@ -106,7 +106,7 @@ impl Tree {
             && self.has_history(path, zxid)
             && self.acls_permit_since(path, zxid, authority)
             && is_granted(path.as_str())
-            && may_subscribe(&self.policies, path.as_str(), Reach::Znode, authority)
+            && may_subscribe(self.policies(), path.as_str(), Reach::Znode, authority)
             && list.is_none_or(|list| {
                 // Any folder of etcd keys counts as a list, but a grant can cover a single key.
                 (is_granted(list) || path.key().is_some())
@@ -151,7 +151,8 @@ impl Tree {
 
     /// Returns whether the `history` policies allow keeping the past values of `path`.
     pub fn keeps_history(&self, path: &ZnodePath) -> bool {
-        self.policies.has_none(Kind::History) || !hides_path(&self.policies, policy_subject(path))
+        self.policies().has_none(Kind::History)
+            || !hides_path(self.policies(), policy_subject(path))
     }
 
     /// Returns whether anyone at all may read what the transaction `zxid` did to `path`.
@@ -170,7 +171,7 @@ impl Tree {
 
     /// Returns whether there is a purge or a `history` policy, for any path.
     pub fn restricts_history(&self) -> bool {
-        !self.watch_history.is_empty(Purges) || !self.policies.has_none(Kind::History)
+        !self.watch_history.is_empty(Purges) || !self.policies().has_none(Kind::History)
     }
 
     /// Decides whether a client gets an `event` of the earlier transaction `zxid`. `with_previous`

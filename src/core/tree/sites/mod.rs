@@ -5,4 +5,4 @@
 mod import_access;
 mod imported_health;
 pub(super) mod imports;
-mod withdrawals;
+pub(super) mod withdrawals;

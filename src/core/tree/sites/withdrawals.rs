@@ -7,10 +7,30 @@ use crate::system::{WITHDRAWN, exemptions_path, withdrawal_path, withdrawn_list}
 use crate::tree::{Lifetime, Tree};
 use crate::types::{Feature, ZnodePath};
 
+/// Counts the records of withdrawn lists, so that a transaction need not look up their folder.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::tree) struct Withdrawals {
+    count: usize,
+}
+
+impl Withdrawals {
+    /// Counts the records in `tree`, after a snapshot was loaded.
+    pub(in crate::tree) fn from_tree(tree: &Tree) -> Withdrawals {
+        Withdrawals { count: tree.get(WITHDRAWN).map_or(0, |folder| folder.num_children()) }
+    }
+
+    /// Counts the znode at `path`, which was created (1) or deleted (-1), if it is such a record.
+    pub(in crate::tree) fn count_record(&mut self, path: &ZnodePath, delta: isize) {
+        if path.as_str().starts_with(WITHDRAWN) && path.parent_str() == Some(WITHDRAWN) {
+            self.count = self.count.saturating_add_signed(delta);
+        }
+    }
+}
+
 impl Tree {
     /// Returns whether an evacuation has taken any local instances out of service.
     pub fn has_withdrawals(&self) -> bool {
-        self.has(Feature::Sites) && self.record_counts.withdrawals > 0
+        self.has(Feature::Sites) && self.withdrawals.count > 0
     }
 
     /// Iterates over the lists whose local instances an evacuation has taken out of service.
@@ -83,5 +103,26 @@ impl Tree {
     fn exemption_path(&self, instance: &ZnodePath) -> Option<ZnodePath> {
         let list = instance.parent_str().filter(|_| self.has(Feature::SiteHealth))?;
         exemptions_path(list).ok()?.child(instance.name()).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::testing::{put, via_snapshot};
+    use crate::types::SessionId;
+
+    #[test]
+    fn the_count_follows_the_children_of_the_folder() {
+        let mut tree = Tree::new();
+        for index in 0..4 {
+            put(&mut tree, SessionId::NONE, &format!("{WITHDRAWN}/{index}/nested"), "");
+        }
+
+        assert_eq!(tree.withdrawals, Withdrawals { count: 4 });
+        assert_eq!(via_snapshot(&tree).withdrawals, tree.withdrawals);
+
+        tree.unlink_all(tree.paths_below("/roost"));
+        assert_eq!(tree.withdrawals, Withdrawals::default());
     }
 }

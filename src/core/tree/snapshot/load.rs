@@ -1,5 +1,3 @@
-use std::ops::Bound;
-
 use super::write::{FORMAT_LEVEL, FORMAT_PLAIN, MAGIC, Record};
 use crate::codec::{self, DecodeError};
 use crate::identity::normalize_acl;
@@ -7,6 +5,8 @@ use crate::limits::{
     IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, LARGE_DATA_BYTES_MAX, SESSIONS_MAX, TTL_MS_MAX,
 };
 use crate::system::SUSPECTS;
+use crate::tree::consul::index::ConsulIndex;
+use crate::tree::sites::withdrawals::Withdrawals;
 use crate::tree::store::load::ZnodeLoader;
 use crate::tree::store::session::SESSIONS_OPENED_MAX;
 use crate::tree::{BUILT_IN, Lifetime, Tree, Znode, idempotency};
@@ -203,13 +203,12 @@ impl Loader {
 
         // Derived state is not part of the snapshot, so rebuild it.
         tree.recount_records();
+        tree.withdrawals = Withdrawals::from_tree(&tree);
         tree.rebuild_quotas();
         tree.rebuild_policies();
-        tree.recount_providers();
-        tree.services = tree.scan_services();
+        tree.rebuild_registry_index();
         tree.rebuild_key_index();
-        tree.rebuild_consul_index();
-        tree.last_indirect_change = tree.zxid();
+        tree.consul = ConsulIndex::from_tree(&tree);
         Ok(tree)
     }
 
@@ -294,15 +293,7 @@ impl Loader {
             Record::StoredResult { zxid, session, key, result } => {
                 self.load_stored_result(zxid, session, &key, &result)?
             }
-            Record::DeletedKey { zxid, key } => {
-                let last = self.tree.keys.deleted(Bound::Unbounded).next_back();
-                let is_next = last.is_none_or(|last| *last < (zxid, key.clone()));
-                ensure!(
-                    is_next && zxid <= self.tree.zxid(),
-                    "the deleted key of zxid {zxid} is out of range or out of order"
-                );
-                self.tree.keys.add_deleted(zxid, key);
-            }
+            Record::DeletedKey { zxid, key } => self.tree.load_deleted_key(zxid, key)?,
             Record::WatchHistory { kind, name, zxid } => {
                 self.tree.load_history(kind, name, zxid)?
             }

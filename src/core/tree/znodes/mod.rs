@@ -5,6 +5,5 @@ mod counter;
 mod due;
 mod large;
 pub(super) mod quota;
-pub(super) mod record_counts;
 pub(super) mod size;
 mod writing;

@@ -110,8 +110,11 @@ impl Quota {
     }
 }
 
-/// The quotas, keyed by the root of the subtree that they limit.
-pub(in crate::tree) type Quotas = OrdMap<ZnodePath, Quota>;
+/// The quotas, derived from the znodes under [`ROOT`] and the subtrees that they limit.
+#[derive(Clone, Default)]
+pub(in crate::tree) struct Quotas {
+    by_root: OrdMap<ZnodePath, Quota>,
+}
 
 /// If `path` is a quota znode that ends with `suffix`, returns the root of the subtree that the
 /// quota applies to.
@@ -138,12 +141,12 @@ pub(in crate::tree) struct QuotaCharge {
 impl Tree {
     /// Iterates over the quotas and their usage, in path order.
     pub fn quotas(&self) -> impl Iterator<Item = (&ZnodePath, &Quota)> {
-        self.quotas.iter()
+        self.quotas.by_root.iter()
     }
 
     /// Returns the quota that is set on `path` itself, ignoring those of its ancestors.
     pub fn quota(&self, path: &ZnodePath) -> Option<&Quota> {
-        self.quotas.get(path)
+        self.quotas.by_root.get(path)
     }
 
     /// Checks that `znodes` znodes and `bytes` bytes can be added at `path`, and fails with
@@ -155,12 +158,17 @@ impl Tree {
         bytes: u64,
     ) -> Result<(), Code> {
         let is_disabled = || self.get(ROOT).and_then(|znode| znode.bytes()) == Some(NOT_ENFORCED);
-        if self.quotas.is_empty() || is_disabled() {
+        if self.quotas.by_root.is_empty() || is_disabled() {
             return Ok(());
         }
 
         for root in self.enclosing_quotas(path) {
-            if self.quotas.get(&root).is_some_and(|quota| !quota.has_capacity(znodes, bytes)) {
+            if self
+                .quotas
+                .by_root
+                .get(&root)
+                .is_some_and(|quota| !quota.has_capacity(znodes, bytes))
+            {
                 return Err(Code::QuotaExceeded);
             }
         }
@@ -169,10 +177,11 @@ impl Tree {
 
     /// Returns the roots of all quotas whose subtree contains `path`.
     fn enclosing_quotas(&self, path: &ZnodePath) -> Vec<ZnodePath> {
-        if self.quotas.is_empty() || is_exempt(path.as_str()) {
+        if self.quotas.by_root.is_empty() || is_exempt(path.as_str()) {
             return Vec::new();
         }
-        let quotas = path.self_and_ancestors().filter_map(|root| self.quotas.get_key_value(root));
+        let quotas =
+            path.self_and_ancestors().filter_map(|root| self.quotas.by_root.get_key_value(root));
         quotas.map(|(root, _)| root.clone()).collect()
     }
 
@@ -188,7 +197,7 @@ impl Tree {
         }
 
         for root in self.enclosing_quotas(path) {
-            if let Some(quota) = self.quotas.get_mut(&root) {
+            if let Some(quota) = self.quotas.by_root.get_mut(&root) {
                 quota.znodes = quota.znodes + after.znodes - before.znodes;
                 quota.bytes = quota.bytes + after.bytes as u64 - before.bytes as u64;
             }
@@ -205,16 +214,16 @@ impl Tree {
             return;
         };
         let Some(znode) = self.get(path.as_str()) else {
-            self.quotas.remove(&root);
+            self.quotas.by_root.remove(&root);
             return;
         };
 
         let limits = QuotaLimits::parse(znode.data());
-        match self.quotas.get_mut(&root) {
+        match self.quotas.by_root.get_mut(&root) {
             Some(quota) => quota.limits = limits,
             None => {
                 let quota = Quota { limits, ..self.measure_usage(root.as_str()) };
-                self.quotas.insert(root.clone(), quota);
+                self.quotas.by_root.insert(root.clone(), quota);
                 self.write_quota_stats(&root);
             }
         }
@@ -242,10 +251,10 @@ impl Tree {
 
     /// Measures all quotas again, because the feature level decides which znodes count.
     pub(in crate::tree) fn recount_quotas(&mut self) {
-        for (root, before) in self.quotas.clone() {
+        for (root, before) in self.quotas.by_root.clone() {
             let quota = Quota { limits: before.limits, ..self.measure_usage(root.as_str()) };
             if quota != before {
-                self.quotas.insert(root.clone(), quota);
+                self.quotas.by_root.insert(root.clone(), quota);
                 self.write_quota_stats(&root);
             }
         }
@@ -253,7 +262,7 @@ impl Tree {
 
     /// Writes the usage of the quota at `root` to its stats znode, if that exists.
     fn write_quota_stats(&mut self, root: &ZnodePath) {
-        let Some(quota) = self.quotas.get(root) else { return };
+        let Some(quota) = self.quotas.by_root.get(root) else { return };
         let data = quota.to_data();
         let path = format!("{ROOT}{root}{STATS}");
         self.overwrite_data(&path, data);
@@ -266,7 +275,7 @@ impl Tree {
         path: &ZnodePath,
         requested: Option<&Data>,
     ) -> Option<Data> {
-        match quota_target(path.as_str(), STATS).and_then(|root| self.quotas.get(root)) {
+        match quota_target(path.as_str(), STATS).and_then(|root| self.quotas.by_root.get(root)) {
             Some(quota) => Some(quota.to_data()),
             None => requested.cloned(),
         }

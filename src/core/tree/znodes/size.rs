@@ -59,7 +59,7 @@ impl Tree {
     /// Returns a generous estimate of the size of a snapshot before compression. It includes the
     /// records of past requests, which have limits of their own. Takes O(1).
     pub fn snapshot_bytes(&self) -> u64 {
-        let history_bytes = self.keys.deleted_bytes + self.watch_history.bytes();
+        let history_bytes = self.keys.deleted_bytes() + self.watch_history.bytes();
         self.state_bytes() + self.results.bytes() + history_bytes as u64
     }
 
