@@ -1,16 +1,14 @@
-//! Executes the op of a transaction. Most of ZooKeeper's ops are here, and the others are passed on
-//! to their modules.
+//! Applies a transaction: checks its place in the sequence, gives it a zxid, and executes its op.
+//!
+//! ZooKeeper's ops are here, in `create.rs` and in `sessions.rs`. They check a request, and leave
+//! the edit to the store. Everything that the other parts of the tree add is in `hooks.rs`.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::discovery::overriding::Incarnation;
-use super::mode::Settings;
-use super::sites::imports::check_not_imported;
 use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, idempotency};
 use crate::identity::{normalize_acl, permits};
 use crate::limits::{ASSIGNED_NODE_ID_MAX, MULTI_OPS_MAX, NODE_ID_MAX};
-use crate::registry::is_health_path;
 use crate::types::{
     Acl, AclId, Applied, Code, Data, Failure, Feature, FeatureLevel, NodeId, Op, Origin, Outcome,
     Perms, Reply, SessionId, Txn, TxnTime, ZnodePath, Zxid,
@@ -21,7 +19,7 @@ use crate::types::{
 pub(super) struct OpClient<'a> {
     pub(super) session: SessionId,
     pub(super) authority: &'a [AclId],
-    /// Whether the op is part of a conditional etcd transaction. See
+    /// Whether the op is part of a conditional transaction on keys. See
     /// [`KeyState::is_conditional`](crate::types::KeyState::is_conditional).
     pub(super) is_conditional: bool,
 }
@@ -108,14 +106,7 @@ impl Tree {
         let zxid = self.zxid();
         self.record_source(txn, &result);
 
-        // Apply the side effects of the op within the same transaction. The module documentation
-        // explains the order.
-        self.reconcile_liveness();
-        self.reconcile_session_ties();
-        self.reconcile_health();
-        self.reconcile_overrides();
-        self.reconcile_hidden_keys();
-        self.restrict_record_events();
+        self.after_op();
         debug_assert_eq!(self.zxid(), zxid, "a transaction must consume exactly one zxid");
 
         if let Some(key) = key {
@@ -140,7 +131,7 @@ impl Tree {
     }
 
     /// Executes the transaction's op atomically.
-    pub(super) fn execute(&mut self, txn: &Txn) -> Result<Reply, Failure> {
+    fn execute(&mut self, txn: &Txn) -> Result<Reply, Failure> {
         let client = OpClient::new(txn.session, &txn.authority);
 
         match &txn.op {
@@ -159,71 +150,29 @@ impl Tree {
             }
             Op::Reap { paths } => Ok(self.reap(paths)),
             Op::SetMembers { lines } => self.set_members(lines),
-            Op::SetHealth { path, czxid, works, .. } => self.set_health(path, *czxid, *works),
-            Op::SetDead { instances, dead, .. } => {
-                self.set_dead(instances, *dead);
-                Ok(Reply::Checked)
-            }
-            Op::Keys(txn) => self.apply_key_txn(client, txn),
-            Op::Grant { lease, timeout_ms, password } => self.grant(*lease, *timeout_ms, *password),
-            Op::ConsulKeys(operations) => self.apply_consul_keys(client, operations),
-            Op::OpenConsulSession { id, settings, timeout_ms, password } => {
-                self.open_consul_session(client, id, settings, &[], *timeout_ms, *password)
-            }
-            Op::OpenTiedConsulSession { id, settings, ties, timeout_ms, password } => {
-                self.open_consul_session(client, id, settings, ties, *timeout_ms, *password)
-            }
-            Op::ApplyOverrides { path } if self.has(Feature::OverridesInWrites) => {
-                self.apply_overrides(path);
-                Ok(Reply::Checked)
-            }
-            Op::RemoveFolders { roots, selected_at } if self.has(Feature::RemovableFolders) => {
-                Ok(self.remove_folders(roots, *selected_at))
-            }
-            Op::Import { site, changes, .. } if self.has(Feature::Sites) => {
-                self.import(site, changes);
-                Ok(Reply::Checked)
-            }
             Op::RaiseLevel { to, .. } => {
                 self.raise_level(to.level());
                 Ok(Reply::Checked)
             }
-            Op::Initialize { level, mode } => {
-                if !self.has(Feature::Modes) && level.level() >= Feature::Modes.level() {
-                    self.settings = Settings {
-                        mode: *mode,
-                        has_textbook_layout: true,
-                        has_strict_curator_view: level.level()
-                            >= Feature::StrictCuratorView.level(),
-                    };
-                    self.raise_level(level.level());
-                }
-                Ok(Reply::Checked)
-            }
-            Op::SetMode { mode } if self.has(Feature::Modes) => self.set_mode(client, *mode),
-            Op::PurgeHistory { root, prefixes } if self.has(Feature::GuardedHistory) => {
-                self.purge_history(client, root, prefixes)
-            }
             Op::RaiseZxid { to } if self.has(Feature::MigratedTokens) => {
                 self.raise_zxid(client, *to)
             }
-            op => self.change_znode(client, op),
+            op => {
+                self.execute_for_part(client, op).unwrap_or_else(|| self.change_znode(client, op))
+            }
         }
         .map_err(Failure::from)
     }
 
-    fn raise_level(&mut self, level: FeatureLevel) {
+    /// See [`Op::RaiseLevel`].
+    pub(super) fn raise_level(&mut self, level: FeatureLevel) {
         let had_unique_ids = self.has(Feature::UniqueSessionIds);
-        let layouts = self.layouts().clone();
         self.level = self.level.max(level);
         if !had_unique_ids && self.has(Feature::UniqueSessionIds) {
             self.seed_session_numbers();
         }
 
-        self.on_level_change();
-        if layouts.has_textbook_details != self.layouts().has_textbook_details {
-            self.restamp_textbook_providers(&layouts);
-        }
+        self.after_level_raise();
     }
 
     /// Executes an op that is allowed in a multi, and fails with `BadArguments` for any other op. A
@@ -241,8 +190,7 @@ impl Tree {
             Op::SetOwn { path, data } => {
                 self.check_own(client, path)?;
                 let reply = self.set_data(client, path, data.as_ref(), None, None)?;
-                // The write came from the instance's own provider, so the provider is alive.
-                self.mark_alive(path);
+                self.after_write_by_owner(path);
                 Ok(reply)
             }
             Op::SetData { path, data, version } => {
@@ -259,8 +207,7 @@ impl Tree {
             Op::RaiseVersion { path, to } if self.has(Feature::MigratedTokens) => {
                 self.raise_version(path, *to)
             }
-            Op::Deregister { candidates } => self.deregister(client, candidates),
-            _ => Err(Code::BadArguments),
+            op => self.change_znode_for_part(client, op),
         }
     }
 
@@ -275,19 +222,19 @@ impl Tree {
         if BUILT_IN.contains(&path.as_str()) {
             return Err(Code::BadArguments);
         }
-        check_not_health_record(path)?;
+        Tree::check_writable(path)?;
 
         let parent = path.parent_str().and_then(|parent| self.get(parent)).ok_or(Code::NoNode)?;
         check_permitted(parent, client, Perms::DELETE)?;
 
         let znode = self.require_znode(path)?;
-        check_not_imported(znode, client)?;
+        Tree::check_delete(znode, client)?;
         check_version(version, znode.version)?;
         if znode.num_children() != 0 {
             return Err(Code::NotEmpty);
         }
 
-        self.record_drained_deletion(path, client.session);
+        self.before_delete(client, path);
         self.unlink(path);
         Ok(Reply::Deleted)
     }
@@ -313,21 +260,17 @@ impl Tree {
         lifetime: Option<Lifetime>,
     ) -> Result<Reply, Code> {
         self.check_data_size(path.parent_str().unwrap_or("/"), data)?;
-        check_not_health_record(path)?;
+        Tree::check_writable(path)?;
 
         let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::WRITE)?;
         let added_bytes = data.map_or(0, |data| data.len()).saturating_sub(znode.data_len());
         self.check_quota(path, 0, added_bytes as u64)?;
         check_version(version, znode.version)?;
-        if self.find_update_tombstone(client, path, data, lifetime).is_some() {
-            return Err(Code::NoAuth);
-        }
+        self.check_set_data(client, path, data, lifetime)?;
 
-        let incarnation = Incarnation { path, czxid: znode.czxid, owner: znode.ephemeral_owner() };
-        let data =
-            self.override_written_data(incarnation, self.data_to_store(path, data), client.session);
-        self.record_repair(path, data.as_deref());
+        let data = self.data_to_store(path, data);
+        let data = self.before_set_data(client, path, znode.czxid, znode.ephemeral_owner(), data);
         self.replace_data(path, data, lifetime)
     }
 
@@ -356,19 +299,16 @@ impl Tree {
         rules: &[Acl],
         aversion: Option<i32>,
     ) -> Result<Reply, Code> {
-        check_not_health_record(path)?;
+        Tree::check_writable(path)?;
         let rules = normalize_acl(rules, client.authority, self.has(Feature::Users))?;
 
         let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::ADMIN)?;
-        if znode.site().is_some() {
-            // The list marks the znode as imported, so not even the superuser may change it.
-            return Err(Code::NoAuth);
-        }
+        Tree::check_set_acl(znode)?;
         check_version(aversion, znode.aversion)?;
 
         self.replace_acl(path, rules);
-        self.sync_health_acl(path);
+        self.after_set_acl(path);
         Ok(Reply::AclSet { stat: self.require_znode(path)?.stat() })
     }
 
@@ -406,14 +346,6 @@ fn members_data(lines: &str, since: Zxid) -> Data {
         "" => Data::new(&[]),
         lines => Data::new(format!("{lines}version={:x}", since.0).as_bytes()),
     }
-}
-
-/// Rejects the paths of health records, which only the tree itself may write.
-pub(super) fn check_not_health_record(path: &ZnodePath) -> Result<(), Code> {
-    if is_health_path(path.as_str()) {
-        return Err(Code::BadArguments);
-    }
-    Ok(())
 }
 
 pub(super) fn check_permitted(

@@ -1,27 +1,25 @@
-//! Creates a znode for a client.
+//! Checks a client's request to create a znode, and passes it on to the store.
 
 use std::sync::Arc;
 
-use super::apply::{OpClient, check_not_health_record, check_permitted};
-use super::discovery::overriding::Incarnation;
+use super::apply::{OpClient, check_permitted};
 use super::{Lifetime, Tree, Znode};
 use crate::identity::normalize_acl;
 use crate::limits::TTL_MS_MAX;
-use crate::registry::{HEALTH, StoredEntry};
 use crate::types::{
-    Acl, Code, CreateMode, Data, Feature, KeyState, Perms, Reply, SessionId, Stat, ZnodePath,
+    Acl, Code, CreateMode, Data, Feature, KeyState, Perms, Reply, SessionId, ZnodePath,
 };
 
 /// A znode that a client is about to create.
-struct PendingZnode<'a> {
-    client: OpClient<'a>,
-    path: &'a ZnodePath,
-    data: Option<&'a Data>,
-    lifetime: Lifetime,
+pub(super) struct PendingZnode<'a> {
+    pub(super) client: OpClient<'a>,
+    pub(super) path: &'a ZnodePath,
+    pub(super) data: Option<&'a Data>,
+    pub(super) lifetime: Lifetime,
 }
 
 impl PendingZnode<'_> {
-    fn owner(&self) -> Option<SessionId> {
+    pub(super) fn owner(&self) -> Option<SessionId> {
         match self.lifetime {
             Lifetime::Ephemeral(owner) => Some(owner),
             _ => None,
@@ -29,16 +27,21 @@ impl PendingZnode<'_> {
     }
 
     /// See [`KeyState::is_conditional`].
-    fn is_conditional(&self) -> bool {
+    pub(super) fn is_conditional(&self) -> bool {
         self.client.is_conditional && self.owner().is_some()
+    }
+
+    /// Returns the state in which the znode starts, unless that is the default.
+    fn key_state(&self) -> Option<KeyState> {
+        let is_conditional = self.is_conditional();
+        is_conditional.then_some(KeyState { is_conditional, ..KeyState::default() })
     }
 }
 
 impl Tree {
     /// Creates a znode. The checks run in the same order as in ZooKeeper's
     /// `PrepRequestProcessor.pRequest2TxnCreate`, so a request with several faults gets the same
-    /// error. roost adds the steps for health records, replacements, tombstones, folders and
-    /// overrides.
+    /// error. The steps that roost adds are in `hooks.rs`.
     pub(super) fn create(
         &mut self,
         client: OpClient<'_>,
@@ -49,7 +52,7 @@ impl Tree {
         mode: CreateMode,
     ) -> Result<Reply, Code> {
         self.check_data_size(parent_path.as_str(), data)?;
-        check_not_health_folder(parent_path)?;
+        Tree::check_writable_parent(parent_path)?;
         let lifetime = self.lifetime(mode, client.session)?;
         let rules = normalize_acl(rules, client.authority, self.has(Feature::Users))?;
 
@@ -65,21 +68,22 @@ impl Tree {
         if parent.ephemeral_owner().is_some() {
             return Err(Code::NoChildrenForEphemerals);
         }
-        self.check_tombstones(&pending)?;
+        self.check_create(&pending)?;
         self.check_creation_quota(&pending, existing)?;
 
         // Nothing below can fail, so a rejected request changes nothing.
-        if existing.is_some_and(|existing| self.is_updated_in_place(existing, &pending)) {
-            return self.take_over_key(&pending, rules);
-        }
         if existing.is_some() {
+            if let Some(result) = self.replace_in_place(&pending, &rules) {
+                return result;
+            }
             self.unlink(&path);
         }
         if mode.is_sequential() {
-            self.make_folder_permanent(parent_path);
-            self.keep_container_for_kazoo(parent_path, name);
+            self.before_sequential_create(parent_path, name);
         }
-        let stat = self.create_with_overrides(&pending, rules);
+
+        let data = self.before_create(&pending, self.data_to_store(&path, data));
+        let stat = self.create_znode_with_state(&path, data, rules, lifetime, pending.key_state());
         Ok(Reply::Created { path, stat })
     }
 
@@ -120,57 +124,6 @@ impl Tree {
         path.ok().filter(|path| self.is_path_length_allowed(path)).ok_or(Code::BadArguments)
     }
 
-    /// Returns whether `pending` may take the place of `existing`. A local registration takes
-    /// precedence over a failover instance, and a restarted provider replaces its predecessor.
-    fn may_replace(&self, existing: &Znode, pending: &PendingZnode<'_>) -> bool {
-        let is_failover_instance = existing.site().is_some() && existing.num_children() == 0;
-        let is_restart = |owner| self.is_restarted(pending.path, existing, pending.data, owner);
-
-        is_failover_instance || pending.owner().is_some_and(is_restart)
-    }
-
-    /// Returns whether `pending` is an etcd key that replaces a failover instance. In etcd, a key
-    /// changes at most once per revision, so it cannot be deleted and created again.
-    fn is_updated_in_place(&self, existing: &Znode, pending: &PendingZnode<'_>) -> bool {
-        existing.site().is_some()
-            && pending.path.key().is_some()
-            && self.has(Feature::StableImports)
-    }
-
-    /// Gives the failover instance at the path of `pending` its value and its lease, like a put to
-    /// any other existing key.
-    fn take_over_key(
-        &mut self,
-        pending: &PendingZnode<'_>,
-        rules: Vec<Acl>,
-    ) -> Result<Reply, Code> {
-        let PendingZnode { path, data, lifetime, .. } = *pending;
-        self.make_local(path, rules, lifetime);
-        self.replace_data(path, self.data_to_store(path, data), None)?;
-
-        if pending.is_conditional() {
-            let state = self.require_znode(path)?.key_state();
-            self.set_key_state(path, KeyState { is_conditional: true, ..state });
-        }
-        Ok(Reply::Created { path: path.clone(), stat: self.require_znode(path)?.stat() })
-    }
-
-    /// Fails with `NoAuth` if an operator has blocked the znode's path or address.
-    fn check_tombstones(&self, pending: &PendingZnode<'_>) -> Result<(), Code> {
-        let owner = pending.owner();
-        let entry = StoredEntry {
-            path: pending.path.as_str(),
-            data: pending.data.map(|data| &data[..]),
-            owner: owner.unwrap_or(SessionId::NONE),
-            is_conditional: pending.is_conditional(),
-        };
-
-        match self.find_tombstone(pending.path, &entry, owner.is_some(), pending.client.authority) {
-            Some(_) => Err(Code::NoAuth),
-            None => Ok(()),
-        }
-    }
-
     /// Checks that the znode fits into all quotas. A replacement is only charged for what it adds.
     fn check_creation_quota(
         &self,
@@ -181,26 +134,4 @@ impl Tree {
         let bytes = pending.data.map_or(0, |data| data.len()).saturating_sub(freed.bytes);
         self.check_quota(pending.path, 1 - freed.znodes, bytes as u64)
     }
-
-    /// Stores the znode with its overrides already applied, so that no client sees it without them.
-    fn create_with_overrides(&mut self, pending: &PendingZnode<'_>, rules: Vec<Acl>) -> Stat {
-        let PendingZnode { client, path, data, lifetime } = *pending;
-        let incarnation = Incarnation { path, czxid: self.zxid(), owner: pending.owner() };
-        let data = self.data_to_store(path, data);
-        self.end_drain_on_restart(incarnation, data.as_deref());
-        let data = self.override_written_data(incarnation, data, client.session);
-
-        let is_conditional = pending.is_conditional();
-        let key_state =
-            is_conditional.then_some(KeyState { is_conditional, ..KeyState::default() });
-        self.create_znode_with_state(path, data, rules, lifetime, key_state)
-    }
-}
-
-/// Rejects the parents of health records, which only the tree itself may write.
-fn check_not_health_folder(parent: &ZnodePath) -> Result<(), Code> {
-    if parent.as_str() == HEALTH {
-        return Err(Code::BadArguments);
-    }
-    check_not_health_record(parent)
 }

@@ -22,22 +22,31 @@
 //! - *Consul's keys and sessions* are znodes under `/consul`. A lock is an ephemeral child of its
 //!   key.
 //!
-//! Most other fields of [`Tree`] are indexes, which are rebuilt when a snapshot is loaded.
+//! # Who owns what
+//!
+//! [`Tree`] puts several parts together. The store has the znodes and sessions, and knows nothing
+//! of the others. Most of those are indexes, which are rebuilt when a snapshot is loaded. Each
+//! part's fields are private to its file or folder.
+//!
+//! To follow ZooKeeper's ops, read `apply.rs`, `create.rs`, `sessions.rs` and `store/`. `hooks.rs`
+//! lists every point at which the other parts join them.
 //!
 //! | module | task |
 //! |---|---|
-//! | `apply`, `create`, `sessions` | check and execute ZooKeeper's ops, and pass on the others |
-//! | `change` | the low-level edits, which keep the indexes and the digest up to date |
+//! | `apply`, `create`, `sessions` | check and execute ZooKeeper's ops |
+//! | `store/` | the znodes and sessions, with their links, hashes and events |
+//! | `hooks` | the calls from those modules to all the others |
 //! | `read` | looks up znodes and sessions |
+//! | `origins` | the last transaction from each node |
 //! | `digest` | the hash with which nodes compare their states |
 //! | `idempotency` | the stored results for retried requests |
 //! | `guards` | the conditions that keep a late transaction from undoing newer ones |
 //! | `migration` | raises the zxid and versions past those of another registry |
 //! | `policies`, `mode` | the parsed policies, and the defaults where none applies |
-//! | `znodes/` | the znode itself, sequence counters, TTLs, quotas and sizes |
-//! | `permissions/` | access control lists, and who may read past values |
+//! | `znodes/` | sequence counters, TTLs, quotas and sizes |
+//! | `permissions/` | what a client may see, now and in the history |
 //! | `discovery/` | instances, health, removal protection, overrides, hiding and folders |
-//! | `etcd/` | keys, transactions, and the history for resumed watches |
+//! | `etcd/` | keys, leases, transactions, and the history for resumed watches |
 //! | `consul/` | keys, sessions, locks, and ties to health checks |
 //! | `sites/` | imports and evacuations |
 //! | `snapshot/` | snapshots, and restoring a backup |
@@ -50,22 +59,7 @@
 //! and the session, and executes the op.
 //!
 //! Five passes then apply the consequences at the same zxid, so that no client sees a change
-//! without them. Each pass runs once. It finds its work in the events so far, and adds events of
-//! its own, so it has to come after the passes that can give it work:
-//!
-//! 1. `reconcile_liveness` revives the dead instances that a changed policy no longer probes. It
-//!    depends only on the op, and the later passes read the health that it sets.
-//! 2. `reconcile_session_ties` closes the Consul sessions whose checks have failed. That deletes
-//!    znodes, which the remaining passes must treat like any other deletion.
-//! 3. `reconcile_health` deletes the health records of deleted znodes, and updates those that a
-//!    suspect session or a Dubbo rule affects. No session is closed after this point.
-//! 4. `reconcile_overrides` applies overrides to the etcd keys that were written, and to the
-//!    remaining instances whose drain has started or ended. Other registrations get their overrides
-//!    as part of the write, so that its event already has the final data.
-//! 5. `reconcile_hidden_keys` hides etcd keys or shows them again. It comes last, because it
-//!    decides by the health records and effect records that the others have written.
-//!
-//! This order also determines the order of the events, so changing it needs a new feature level.
+//! without them. [`Tree::after_op`] lists them, and explains their order.
 //!
 //! # Invariants
 //!
@@ -74,8 +68,7 @@
 //! - A rejection is reported as a [`Code`] in the result. Arithmetic on untrusted values wraps or
 //!   saturates.
 //! - Every znode except the root has a parent that lists it as a child. An ephemeral znode has no
-//!   children and belongs to a live session that lists it. Only `change.rs` edits these links and
-//!   the state derived from them.
+//!   children and belongs to a live session that lists it. Only the store can edit these links.
 //! - A clone is O(1) and is unaffected by later transactions. Readers and the snapshot writer work
 //!   on a clone while `apply` continues.
 //!
@@ -241,7 +234,7 @@ impl Tree {
     #[cfg(any(test, feature = "testing"))]
     pub fn with_all_features(self) -> Tree {
         let mut tree = Tree { level: crate::types::FEATURE_LEVEL_MAX, ..self };
-        tree.on_level_change();
+        tree.update_for_level();
         tree
     }
 

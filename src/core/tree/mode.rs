@@ -22,7 +22,9 @@ use super::apply::{OpClient, check_permitted};
 use crate::policy::verdict::ExpiryDecision;
 use crate::policy::{self, Kind, Mode};
 use crate::registry::{Absence, Retention};
-use crate::types::{ClusterMode, Code, Feature, Perms, Reply, Silence, ZnodePath, Zxid};
+use crate::types::{
+    ClusterMode, Code, Feature, FeatureLevel, Perms, Reply, Silence, ZnodePath, Zxid,
+};
 
 /// The replicated settings of the whole cluster. The defaults are those of a cluster that was
 /// created before [`Feature::Modes`].
@@ -147,6 +149,18 @@ impl Tree {
     pub(super) fn check_may_set_policies(&self, client: OpClient<'_>) -> Result<(), Code> {
         let guard = [policy::ROOT, "/roost", "/"].into_iter().find_map(|path| self.get(path));
         check_permitted(guard.ok_or(Code::NoNode)?, client, Perms::CREATE)
+    }
+
+    /// See [`Op::Initialize`](crate::types::Op::Initialize).
+    pub(super) fn initialize(&mut self, level: FeatureLevel, mode: ClusterMode) {
+        if !self.has(Feature::Modes) && level >= Feature::Modes.level() {
+            self.settings = Settings {
+                mode,
+                has_textbook_layout: true,
+                has_strict_curator_view: level >= Feature::StrictCuratorView.level(),
+            };
+            self.raise_level(level);
+        }
     }
 
     /// See [`Op::SetMode`](crate::types::Op::SetMode).

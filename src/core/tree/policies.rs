@@ -74,23 +74,6 @@ impl Tree {
         }
     }
 
-    /// Updates everything that depends on the feature level: the layouts, the provider counts, the
-    /// usage of quotas, the deleted and hidden keys, and the watch history.
-    pub(super) fn on_level_change(&mut self) {
-        let before = self.layouts().clone();
-        self.rebuild_policies();
-        if before != *self.layouts() {
-            self.on_layouts_change(&before);
-        }
-
-        self.recount_providers();
-        self.recount_quotas();
-        self.begin_deleted_keys();
-        self.start_watch_history();
-        self.begin_hiding_keys();
-        self.start_result_horizon();
-    }
-
     /// Tells the policies whether a site is linked, if `path` is the record of a link.
     fn reload_link(&mut self, path: &ZnodePath) {
         if path.as_str().starts_with(LINKS) && path.parent_str() == Some(LINKS) {

@@ -1,3 +1,5 @@
+//! Opens, resumes, expires and closes sessions.
+
 use core::net::IpAddr;
 
 use super::snapshot::restore::AWAITING;
@@ -5,8 +7,8 @@ use super::{Session, Tree};
 use crate::identity::{ClientNetwork, client_address};
 use crate::limits::is_within_share;
 use crate::types::{
-    Code, Failure, Feature, NodeId, Owner, Password, Reply, SESSION_NODE_SHIFT, SessionId, Txn,
-    ZnodePath,
+    Code, Failure, Feature, NodeId, Owner, Password, Reply, SESSION_NODE_SHIFT, SessionId, Silence,
+    Txn,
 };
 /// Clusters that are created 1 ms apart start their session counters this far apart. No cluster
 /// opens sessions that fast, so it never reaches the ids of a cluster that was created later.
@@ -90,8 +92,7 @@ impl Tree {
             session.owner = owner;
             session.timeout_ms = timeout_ms;
         });
-        self.clear_suspect(session);
-        self.revive(session);
+        self.after_attach(session);
         Ok(Reply::Session { session, timeout_ms })
     }
 
@@ -136,6 +137,32 @@ impl Tree {
         free > 0 && !is_within_share(used + 1, free, sessions_max)
     }
 
+    /// Closes a session that has timed out, unless another part of the tree holds it. See
+    /// [`Op::Expire`](crate::types::Op::Expire).
+    pub(super) fn expire_session(
+        &mut self,
+        id: SessionId,
+        unless_moved_from: Option<Owner>,
+        reason: Silence,
+    ) -> Result<Reply, Code> {
+        let session = self.store.sessions().get(&id).ok_or(Code::SessionExpired)?;
+        if session.owner != unless_moved_from {
+            return Err(Code::SessionMoved);
+        }
+
+        if let Some(for_ms) = self.before_expiry(id, reason)? {
+            return Ok(Reply::Held { for_ms });
+        }
+
+        let first_event = self.store.events().len();
+        let reply = self.close_session(id, None)?;
+        if !matches!(reason, Silence::Refused | Silence::Confirmed) {
+            self.store.mark_events_silent(first_event);
+        }
+
+        Ok(reply)
+    }
+
     /// Closes a session and deletes its ephemeral znodes, all under one zxid. The znodes are
     /// deleted in path order, or in key order for a lease.
     pub(super) fn close_session(
@@ -148,18 +175,15 @@ impl Tree {
             return Err(Code::SessionMoved);
         }
 
-        self.end_consul_locks(id);
+        self.before_session_end(id);
 
-        let mut paths: Vec<ZnodePath> = self.ephemerals(id).cloned().collect();
-        if id.is_lease() {
-            paths.sort_by_cached_key(ZnodePath::key);
-        }
+        let paths = self.ephemerals_to_delete(id);
         for path in &paths {
             self.unlink(path);
         }
 
         self.store.remove_session(id);
-        self.clear_suspect(id);
+        self.after_session_end(id);
         Ok(Reply::Removed { znodes: paths.len() as u32 })
     }
 }

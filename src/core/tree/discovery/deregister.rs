@@ -1,8 +1,10 @@
 //! Deregistration, and the tombstones that prevent a deregistered instance from returning.
 
+use super::health::check_not_health_record;
 use crate::registry::{EntryRole, StoredEntry};
 use crate::system::{BlockExtension, TOMBSTONES, Tombstone, address_prefix, parse_scope};
-use crate::tree::apply::{OpClient, check_not_health_record, check_permitted};
+use crate::tree::apply::{OpClient, check_permitted};
+use crate::tree::create::PendingZnode;
 use crate::tree::sites::imports::check_not_imported;
 use crate::tree::{BUILT_IN, Lifetime, Tree};
 use crate::types::{AclId, Code, Data, Feature, Perms, Reply, SessionId, ZnodePath, Zxid};
@@ -61,8 +63,24 @@ impl Tree {
         self.find_tombstone(path, &entry, is_ephemeral, authority)
     }
 
+    /// Fails with `NoAuth` if an operator has blocked the znode's path or address.
+    pub(in crate::tree) fn check_tombstones(&self, pending: &PendingZnode<'_>) -> Result<(), Code> {
+        let owner = pending.owner();
+        let entry = StoredEntry {
+            path: pending.path.as_str(),
+            data: pending.data.map(|data| &data[..]),
+            owner: owner.unwrap_or(SessionId::NONE),
+            is_conditional: pending.is_conditional(),
+        };
+
+        match self.find_tombstone(pending.path, &entry, owner.is_some(), pending.client.authority) {
+            Some(_) => Err(Code::NoAuth),
+            None => Ok(()),
+        }
+    }
+
     /// Like [`Tree::tombstone_of`], but takes the `entry` that would be created at `path`.
-    pub(in crate::tree) fn find_tombstone(
+    fn find_tombstone(
         &self,
         path: &ZnodePath,
         entry: &StoredEntry<'_>,

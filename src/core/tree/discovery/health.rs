@@ -16,10 +16,9 @@ use crate::identity::permits;
 use crate::limits::EPHEMERALS_SEEN_MAX;
 use crate::registry::{
     self, Absence, Category, HEALTH, Health, HealthRecord, health_folder_path, health_record_path,
-    health_record_target,
+    health_record_target, is_health_path,
 };
 use crate::system::{SUSPECTS, Suspect};
-use crate::tree::apply::check_not_health_record;
 use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{
     Code, Event, EventKind, Feature, Owner, Perms, Reply, SessionId, ZnodePath, Zxid,
@@ -391,4 +390,20 @@ impl Tree {
         }
         self.store.set_event_parent_acl(index, readers);
     }
+}
+
+/// Rejects the paths of health records, which only the tree itself may write.
+pub(in crate::tree) fn check_not_health_record(path: &ZnodePath) -> Result<(), Code> {
+    if is_health_path(path.as_str()) {
+        return Err(Code::BadArguments);
+    }
+    Ok(())
+}
+
+/// Rejects the parents of health records, which only the tree itself may write.
+pub(in crate::tree) fn check_not_health_folder(parent: &ZnodePath) -> Result<(), Code> {
+    if parent.as_str() == HEALTH {
+        return Err(Code::BadArguments);
+    }
+    check_not_health_record(parent)
 }

@@ -5,7 +5,7 @@ pub(super) mod client_view;
 mod counts;
 mod deregister;
 pub(super) mod folders;
-mod health;
+pub(super) mod health;
 mod hiding;
 pub(super) mod index;
 mod instances;

@@ -69,7 +69,7 @@ mod tests {
 
     fn with_instance(level: u32, at: &str) -> (Tree, SessionId) {
         let mut tree = Tree { level, ..Tree::new() };
-        tree.on_level_change();
+        tree.update_for_level();
         let session = open_test_session(&mut tree);
         put(&mut tree, session, at, OWN);
         (tree, session)

@@ -21,7 +21,7 @@ use crate::system::{LOSSES, Loss, SUSPECTS, Suspect};
 use crate::tree::store::path_table::PathTable;
 use crate::tree::store::znode::DeletionTime;
 use crate::tree::{Lifetime, Tree, Znode, legacy};
-use crate::types::{Code, Data, Feature, Owner, Reply, SessionId, Silence, ZnodePath, Zxid};
+use crate::types::{Code, Data, Feature, SessionId, Silence, ZnodePath, Zxid};
 
 /// An instance that outlives its provider.
 pub(in crate::tree) struct RetainedInstance<'a> {
@@ -100,17 +100,13 @@ impl Tree {
         folders.filter_map(Loss::service_from_path)
     }
 
-    /// See [`Op::Expire`](crate::types::Op::Expire).
-    pub(in crate::tree) fn expire_session(
+    /// Decides what happens to a session that has timed out, and records the decision. Returns for
+    /// how many milliseconds the session is held, or `None` if the caller must close it.
+    pub(in crate::tree) fn hold_or_count_loss(
         &mut self,
         id: SessionId,
-        unless_moved_from: Option<Owner>,
         reason: Silence,
-    ) -> Result<Reply, Code> {
-        let session = self.store.sessions().get(&id).ok_or(Code::SessionExpired)?;
-        if session.owner != unless_moved_from {
-            return Err(Code::SessionMoved);
-        }
+    ) -> Result<Option<u64>, Code> {
         let current = self.suspect(id);
         if reason == Silence::Confirmed && current.is_none() {
             return Err(Code::NoNode);
@@ -140,20 +136,20 @@ impl Tree {
                 let record = Suspect::record_path(id);
                 let data = suspect.to_data();
 
-                // If the record cannot be stored, the session cannot be held, and expires below.
+                // If the record cannot be stored, the session cannot be held, and expires.
                 if current == Some(suspect) || self.put_record(&record, &data, Lifetime::Persistent)
                 {
-                    return Ok(Reply::Held { for_ms });
+                    return Ok(Some(for_ms));
                 }
             }
             ExpiryDecision::Fails => {
                 if is_loss {
                     self.record_losses(&stakes);
                 }
-                return Ok(Reply::Held { for_ms: self.fail_retained_instance(id, reason) });
+                return Ok(Some(self.fail_retained_instance(id, reason)));
             }
-            ExpiryDecision::Stays(for_ms) => return Ok(Reply::Held { for_ms }),
-            ExpiryDecision::Lives => return Ok(Reply::Held { for_ms: 0 }),
+            ExpiryDecision::Stays(for_ms) => return Ok(Some(for_ms)),
+            ExpiryDecision::Lives => return Ok(Some(0)),
             ExpiryDecision::Ends(_) => {}
         }
 
@@ -162,13 +158,7 @@ impl Tree {
             self.record_losses(&stakes);
         }
 
-        let first_event = self.store.events().len();
-        let reply = self.close_session(id, None)?;
-        if !matches!(reason, Silence::Refused | Silence::Confirmed) {
-            self.store.mark_events_silent(first_event);
-        }
-
-        Ok(reply)
+        Ok(None)
     }
 
     /// Marks the provider of a session's retained instance as gone. Returns the number of
@@ -530,7 +520,7 @@ mod tests {
     use crate::limits::DATA_BYTES_MAX;
     use crate::policy::{Kind, policy_path};
     use crate::tree::testing::{PASSWORD, apply_op, create, open_test_session, via_snapshot};
-    use crate::types::{CreateMode, KeyRequest, KeyTxn, Op, TxnTime};
+    use crate::types::{CreateMode, KeyRequest, KeyTxn, Op, Reply, TxnTime};
 
     const LIST: &str = "/services/web/providers";
 

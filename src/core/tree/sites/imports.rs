@@ -10,12 +10,13 @@ use crate::limits::DATA_BYTES_MAX;
 use crate::registry::{LayoutKind, health_record_path};
 use crate::system::{InstanceJson, LINK_SECRETS, copy_site, split_namespace};
 use crate::tree::apply::OpClient;
+use crate::tree::create::PendingZnode;
 use crate::tree::discovery::folders::FolderOwner;
 use crate::tree::discovery::overriding::Incarnation;
 use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
-    Acl, AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,
-    is_below_keys,
+    Acl, AclId, Code, Data, Feature, ImportChange, KeyState, Readers, Reply, SessionId, ZnodePath,
+    imported_from, is_below_keys,
 };
 
 impl Znode {
@@ -138,14 +139,39 @@ impl Tree {
         }
     }
 
+    /// Returns whether `pending` is an etcd key that replaces a failover instance. In etcd, a key
+    /// changes at most once per revision, so it cannot be deleted and created again.
+    pub(in crate::tree) fn is_updated_in_place(
+        &self,
+        existing: &Znode,
+        pending: &PendingZnode<'_>,
+    ) -> bool {
+        existing.site().is_some()
+            && pending.path.key().is_some()
+            && self.has(Feature::StableImports)
+    }
+
+    /// Gives the failover instance at the path of `pending` its value and its lease, like a put to
+    /// any other existing key.
+    pub(in crate::tree) fn take_over_key(
+        &mut self,
+        pending: &PendingZnode<'_>,
+        rules: Vec<Acl>,
+    ) -> Result<Reply, Code> {
+        let PendingZnode { path, data, lifetime, .. } = *pending;
+        self.make_local(path, rules, lifetime);
+        self.replace_data(path, self.data_to_store(path, data), None)?;
+
+        if pending.is_conditional() {
+            let state = self.require_znode(path)?.key_state();
+            self.set_key_state(path, KeyState { is_conditional: true, ..state });
+        }
+        Ok(Reply::Created { path: path.clone(), stat: self.require_znode(path)?.stat() })
+    }
+
     /// Turns the failover instance at `path` into a local znode with the access control list
     /// `rules` and the given `lifetime`. Its data stays, and there is no event.
-    pub(in crate::tree) fn make_local(
-        &mut self,
-        path: &ZnodePath,
-        rules: Vec<Acl>,
-        lifetime: Lifetime,
-    ) {
+    fn make_local(&mut self, path: &ZnodePath, rules: Vec<Acl>, lifetime: Lifetime) {
         if self.get(path.as_str()).is_none() {
             return;
         }

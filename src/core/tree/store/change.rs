@@ -69,7 +69,7 @@ impl Tree {
         self.after_change(&path, Some(&before), Some(&after));
 
         if self.needs_former_data(&path) {
-            self.store.add_former_to_event(&before);
+            self.store.add_former_to_event(&path, &before);
         }
         Ok(Reply::DataSet { stat: after.stat() })
     }
@@ -80,8 +80,8 @@ impl Tree {
         self.report_update(updated);
     }
 
-    /// Sets the key state of a znode that this transaction has written, and amends the event of that
-    /// write. Returns false if the znode does not exist.
+    /// Sets the key state of a znode that this transaction has written, and amends the event of
+    /// that write. Returns false if the znode does not exist.
     pub(in crate::tree) fn replace_key_state(&mut self, path: &ZnodePath, state: KeyState) -> bool {
         let updated =
             self.store.rewrite(path.as_str(), |znode| znode.key_state = Some(Arc::new(state)));
@@ -94,8 +94,8 @@ impl Tree {
         true
     }
 
-    /// Gives a znode, if it exists, a new access control list and lifetime, without a new version or
-    /// an event.
+    /// Gives a znode, if it exists, a new access control list and lifetime, without a new version
+    /// or an event.
     pub(in crate::tree) fn reassign(
         &mut self,
         path: &ZnodePath,
@@ -109,7 +109,7 @@ impl Tree {
     /// Sets the access control list of a znode, if it exists.
     pub(in crate::tree) fn replace_acl(&mut self, path: &ZnodePath, rules: Vec<Acl>) {
         if let Some([before, after]) = self.store.set_acl(path, rules) {
-            self.record_acl_change(path, before, after);
+            self.after_acl_change(path, before, after);
         }
     }
 

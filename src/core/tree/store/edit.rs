@@ -151,8 +151,8 @@ impl Store {
         })
     }
 
-    /// Applies `change` to a znode, and emits no event. Unlike with [`Store::update`], it may modify
-    /// the data and the ephemeral owner. Returns `None` if the znode does not exist.
+    /// Applies `change` to a znode, and emits no event. Unlike with [`Store::update`], it may
+    /// modify the data and the ephemeral owner. Returns `None` if the znode does not exist.
     pub(super) fn rewrite(
         &mut self,
         path: &str,

@@ -50,9 +50,9 @@ impl Store {
         self.events[index].data = None;
     }
 
-    /// Adds the data and the stat that a write has replaced to its event, which must be the latest.
-    pub(super) fn add_former_to_event(&mut self, before: &Znode) {
-        if let Some(event) = self.events.last_mut() {
+    /// Adds the data and the stat that a write has replaced to the latest event at `path`.
+    pub(super) fn add_former_to_event(&mut self, path: &ZnodePath, before: &Znode) {
+        if let Some(event) = self.last_event_at(path) {
             event.former = Some(Box::new((before.data.clone(), before.stat())));
         }
     }

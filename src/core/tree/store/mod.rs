@@ -6,7 +6,7 @@
 //! - Every znode except the root has a parent that lists it as a child, and an ephemeral znode is
 //!   listed by its session.
 //! - The hash, the totals and the indexes match the znodes and sessions.
-//! - Creating a znode, setting its data and deleting it each emit one event.
+//! - Each creation, deletion and write emits one event, in the order in which they happen.
 //!
 //! The store enforces no permissions, versions or limits on znodes. Its callers check those first.
 //!

@@ -46,7 +46,7 @@ pub struct Znode {
     pub(in crate::tree) lifetime: Lifetime,
     /// `None` until the znode gets its first child.
     pub(in crate::tree) child_state: Option<Box<ChildState>>,
-    /// `None` unless the znode is an etcd key that was created conditionally or has been hidden.
+    /// `None` unless the znode is a key that was created conditionally or has been hidden.
     pub(in crate::tree) key_state: Option<Arc<KeyState>>,
 }
 
@@ -160,7 +160,7 @@ impl Znode {
         }
     }
 
-    /// Returns the state of an etcd key. Other znodes have the default state.
+    /// Returns the state of a key. Other znodes have the default state.
     pub fn key_state(&self) -> KeyState {
         self.key_state.as_deref().copied().unwrap_or_default()
     }

@@ -4,7 +4,7 @@
 //! counter of a recreated znode starts at zero, so undo and restore raise it. No op lowers a
 //! counter.
 
-use crate::tree::apply::{OpClient, check_not_health_record, check_permitted};
+use crate::tree::apply::{OpClient, check_permitted};
 use crate::tree::{Tree, Znode};
 use crate::types::{Code, Feature, Perms, Reply, ZnodePath};
 
@@ -27,7 +27,7 @@ impl Tree {
         if !self.has(Feature::RestoredCounters) || i32::try_from(next).is_err() {
             return Err(Code::BadArguments);
         }
-        check_not_health_record(path)?;
+        Tree::check_writable(path)?;
 
         let znode = self.get(path.as_str()).ok_or(Code::NoNode)?;
         if znode.ephemeral_owner().is_some() {

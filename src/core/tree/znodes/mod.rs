@@ -1,5 +1,4 @@
-//! Znodes, the collections that hold them, and the bookkeeping that applies to all of them:
-//! sequence counters, deletion times, quotas and sizes.
+//! The rules that apply to all znodes: sequence counters, deletion times, quotas and sizes.
 
 mod counter;
 mod due;

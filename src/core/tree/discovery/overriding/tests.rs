@@ -15,7 +15,7 @@ const TERMS: &str = r#""weight":5,"labels":{"zone":"é/\n\u0001"}"#;
 /// Returns a tree at feature `level` with an instance that has registered `own`, and its session.
 fn with_instance(level: u32, own: &str) -> (Tree, SessionId) {
     let mut tree = Tree { level, ..Tree::new() };
-    tree.on_level_change();
+    tree.update_for_level();
     let session = open_test_session(&mut tree);
     put(&mut tree, session, INSTANCE, own);
     (tree, session)

@@ -195,7 +195,7 @@ fn a_subscription_rule_ignores_the_case_of_its_name_but_a_grant_does_not() {
 fn names_and_groups_have_no_effect_before_their_feature_level() {
     let mut tree = Tree::new();
     tree.level = 8;
-    tree.on_level_change();
+    tree.update_for_level();
 
     set_policy(&mut tree, "overrides/a", "service:web", r#""weight":1"#);
     set_policy(&mut tree, "admission/a", "/services/web", r#""deny":[{"who":["group:web"]}]"#);
