@@ -2,6 +2,8 @@
 
 use core::net::IpAddr;
 
+use subtle::ConstantTimeEq;
+
 use super::snapshot::restore::AWAITING;
 use super::{Session, Tree};
 use crate::identity::{ClientNetwork, client_address};
@@ -82,9 +84,7 @@ impl Tree {
         let existing = self.store.sessions().get(&session).ok_or(Code::SessionExpired)?;
 
         // Compare in constant time, so that the timing does not reveal the first wrong byte.
-        let difference =
-            existing.password.iter().zip(password).fold(0, |sum, (a, b)| sum | (a ^ b));
-        if difference != 0 {
+        if !bool::from(existing.password.ct_eq(password)) {
             return Err(Code::SessionExpired);
         }
 
