@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use roost::registry::Layouts;
 use roost::tree::Lifetime;
 use roost::types::{
     Acl, AclId, Applied, Code, CreateMode, Data, Event, EventKind, Failure, Op, Outcome, Owner,
@@ -232,7 +231,7 @@ impl Naive {
 
                 // New data can turn an entry of most lists into an instance, so its event says what
                 // the entry was before.
-                let is_entry = Layouts::default().entry_at(path).is_some()
+                let is_entry = is_list_entry(path.as_str())
                     && !parent_of(path.as_str()).ends_with("/providers");
                 let before = (self.nodes[path.as_str()].data.clone(), self.stat(path.as_str()));
                 let former = is_entry.then(|| Box::new(before));
@@ -641,6 +640,23 @@ fn parent_of(path: &str) -> &str {
     match path.rfind('/').unwrap() {
         0 => "/",
         slash => &path[..slash],
+    }
+}
+
+/// Returns whether `path` is an entry of a service's list, in the layouts that the random paths can
+/// reach.
+fn is_list_entry(path: &str) -> bool {
+    let names: Vec<&str> = path.split('/').skip(1).collect();
+    let within_namespace = match &names[..] {
+        ["ns", _, rest @ ..] => rest,
+        all => all,
+    };
+
+    match within_namespace {
+        ["services", _, "providers" | "consumers" | "metadata"] => false,
+        ["services", _, _] => true,
+        ["services" | "dubbo", _, "providers" | "consumers", _] => true,
+        _ => false,
     }
 }
 
