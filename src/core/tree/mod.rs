@@ -65,8 +65,8 @@
 //!
 //! In addition to the invariants in ARCHITECTURE.md, these rules hold:
 //!
-//! - A rejection is reported as a [`Code`] in the result. Arithmetic on untrusted values wraps or
-//!   saturates.
+//! - A rejection is reported as a [`Code`](crate::types::Code) in the result. Arithmetic on
+//!   untrusted values wraps or saturates.
 //! - Every znode except the root has a parent that lists it as a child. An ephemeral znode has no
 //!   children and belongs to a live session that lists it. Only the store can edit these links.
 //! - A clone is O(1) and is unaffected by later transactions. Readers and the snapshot writer work
