@@ -95,7 +95,7 @@ pub use access::login::uses::PasswordUse;
 pub use access::login::{NewToken, Purpose, SASL_REALM, md5, sasl_hash};
 pub use access::permit::may_subscribe;
 pub use apply::applier::OperationStats;
-pub use apply::channels::{CloseReason, Inbox};
+pub use apply::subscribers::channels::{CloseReason, Inbox};
 pub use fairness::read_memory::{EvictableCache, EvictionCandidate, MemoryCharge, ReadMemory};
 pub use fairness::request_meter::{
     ClientMeter, RequestMeter, attribute_request, charge_request, keep_turn, requesting_client,

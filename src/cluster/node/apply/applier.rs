@@ -26,12 +26,12 @@ use roost_core::types::{
 use roost_core::watch::{Bounds, Change, ClockOffset, Hub, Pacer, Rate, Timing};
 use roost_net::clock::{Clock, cpu_lap_micros};
 
-use super::channels::{ChannelTable, CloseReason};
 use super::deadlines::SessionDeadlines;
-use super::drains::Drains;
 use super::outbox::Outbox;
 use super::replay::Replay;
-use super::spread;
+use super::subscribers::channels::{ChannelTable, CloseReason};
+use super::subscribers::drains::Drains;
+use super::subscribers::spread;
 use super::subscribers::{AppliedTxn, Subscribers, changes_policy};
 use crate::node::TxnResult;
 use crate::node::capacity::space::StateLimit;

@@ -16,14 +16,8 @@
 //! | `receipts` | the streams whose clients confirm when a change is in effect |
 
 pub(super) mod applier;
-pub(super) mod channels;
 mod deadlines;
-pub(super) mod drains;
-mod failing;
 pub(super) mod outbox;
-pub(super) mod receipts;
 mod replay;
-pub(super) mod spread;
 pub(super) mod subscribers;
 pub(super) mod validity;
-mod withheld;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use roost_core::types::NodeId;
 
-use crate::node::apply::channels::CloseReason;
+use crate::node::apply::subscribers::channels::CloseReason;
 use crate::node::{Node, NodeCluster};
 use crate::watchdog::{Health, Withdrawal};
 

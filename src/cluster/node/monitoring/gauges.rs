@@ -7,7 +7,7 @@ use roost_core::types::{Silence, Zxid};
 use roost_net::log_queue;
 
 use crate::node::apply::applier::{Applier, OperationStats};
-use crate::node::apply::spread;
+use crate::node::apply::subscribers::spread;
 use crate::node::{Gauge, Inner, NodeMonitoring};
 use crate::storage::StorageStats;
 

@@ -1,4 +1,4 @@
-//! Delivers the [receipts](crate::node::apply::receipts) of subscribers to the nodes that wait for
+//! Delivers the [receipts](crate::node::apply::subscribers::receipts) of subscribers to the nodes that wait for
 //! them.
 
 use std::time::Duration;

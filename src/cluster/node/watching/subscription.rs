@@ -19,8 +19,8 @@ use roost_net::process::{count_budget, memory_budget};
 
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::node::apply::applier::Applier;
-use crate::node::apply::receipts::UnsentChanges;
-use crate::node::apply::spread::watched_paths;
+use crate::node::apply::subscribers::receipts::UnsentChanges;
+use crate::node::apply::subscribers::spread::watched_paths;
 use crate::node::{Consistency, Node};
 
 /// How long a client should wait before retrying if its address has too many subscriptions, in

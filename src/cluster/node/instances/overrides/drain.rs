@@ -34,8 +34,8 @@ use roost_core::types::{
     Zxid,
 };
 
-use crate::node::apply::drains::LocalDrainProgress;
 use crate::node::apply::subscribers::Subscribers;
+use crate::node::apply::subscribers::drains::LocalDrainProgress;
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances};
 use crate::peer::CallKind;

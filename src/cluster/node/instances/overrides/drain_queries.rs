@@ -14,7 +14,7 @@ use roost_core::limits::DRAIN_QUERIES_BYTES_MAX;
 use roost_core::types::Feature;
 
 use super::drain::{ActiveDrain, DrainProgress};
-use crate::node::apply::drains::LocalDrainProgress;
+use crate::node::apply::subscribers::drains::LocalDrainProgress;
 use crate::node::watching::unconnected::{LocalUnconnected, ReconnectTimes};
 use crate::node::{Node, NodeInstances, UnconnectedConsumers};
 use crate::peer::CallKind;

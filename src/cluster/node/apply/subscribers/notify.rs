@@ -170,7 +170,7 @@ impl Subscribers {
 }
 
 /// Returns whether `events` set or remove a policy of `kind`.
-pub(super) fn changes_policy(events: &[Event], kind: Kind) -> bool {
+pub(crate) fn changes_policy(events: &[Event], kind: Kind) -> bool {
     let mut policies = events.iter().filter_map(|event| policy::parse_path(event.path.as_str()));
     policies.any(|(changed, _)| changed == kind)
 }

@@ -25,7 +25,7 @@ use roost_core::watch::WatcherId;
 use roost_net::process::memory_budget;
 
 use crate::node::TxnResult;
-use crate::node::apply::channels::ChannelTable;
+use crate::node::apply::subscribers::channels::ChannelTable;
 use crate::node::apply::validity::Validity;
 use crate::node::capacity::space::SpaceClaim;
 use crate::node::fairness::flows::{Charge, Flow, FlowTable};

@@ -8,7 +8,7 @@ use roost_core::registry::{Health, NativePath, health_record_target};
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath};
 
-use super::subscribers::AppliedTxn;
+use super::AppliedTxn;
 
 /// Returns an event for each entry of the Curator view that `changes` have enabled or disabled by
 /// adding or removing live providers. Takes O(events + failing providers in their lists).
