@@ -37,6 +37,7 @@ const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Runs the housekeeping loop. `empty_ms` is how long an empty container znode survives.
 pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, empty_ms: u64) {
     let consensus = node.consensus();
+    let deadlines = &node.inner.applier.deadlines;
     let tick_ms = tick.as_millis() as u64;
     // A tick that is late by a whole interval means that the process was paused.
     let mut gate = ExpiryGate::new(2 * tick_ms, node.cluster().lease_ms());
@@ -62,7 +63,7 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
         };
 
         if let Some(age_ms) = observation.quorum_ack_age_ms {
-            node.inner.applier.expiry.lock().record_quorum(now, age_ms);
+            deadlines.record_quorum(now, age_ms);
         }
 
         let decision = gate.tick(observation);
@@ -73,7 +74,7 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
                 // The gate returns `Restart` only on a leader.
                 let Some(term) = observation.leading_term else { continue };
                 tracing::info!(term, "this node became the leader: resetting all session timeouts");
-                node.inner.applier.expiry.lock().restart_all(now, term);
+                deadlines.restart_all(now, term);
                 node.inner.applier.counters.restarts.fetch_add(1, Ordering::Relaxed);
             }
             Decision::Resume(paused_ms) => {
@@ -81,7 +82,7 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
                     paused_ms,
                     "this node was paused: the pause does not count toward session timeouts"
                 );
-                node.inner.applier.expiry.lock().resume(now, paused_ms);
+                deadlines.excuse_own_pause(now, paused_ms);
             }
             Decision::Expire => {}
         }

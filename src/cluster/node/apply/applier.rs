@@ -16,13 +16,9 @@ use tokio::sync::Notify;
 
 use roost_core::access::Blocks;
 use roost_core::policy::Kind;
-use roost_core::registry::{Health, HealthRecord, health_record_target, is_health_path};
-use roost_core::session::{ExpiryQueue, HeartbeatSource};
-use roost_core::system::{SUSPECTS, Suspect};
+use roost_core::session::ExpiryQueue;
 use roost_core::tree::Tree;
-use roost_core::types::{
-    CONSUL_SESSIONS, Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid,
-};
+use roost_core::types::{Error, NodeId, Op, Outcome, Reply, Txn, Zxid};
 use roost_core::watch::{Bounds, Change, ClockOffset, Hub, Pacer, Rate, Timing};
 use roost_net::clock::{Clock, cpu_lap_micros};
 
@@ -39,7 +35,7 @@ use crate::node::fairness::write_window::WriteWindow;
 use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;
 use crate::node::monitoring::digests::RecentDigests;
-use crate::node::time::{AtomicMonotonicTime, ClusterTime, MonotonicTime};
+use crate::node::time::{AtomicMonotonicTime, MonotonicTime};
 use crate::ordered_watch;
 use crate::raft::ApplySink;
 use crate::watchdog::WorkTracker;
@@ -92,6 +88,18 @@ pub(crate) struct Counters {
     pub(crate) observed: AtomicU64,
 }
 
+impl Counters {
+    /// Counts `op` if it has expired a session. `is_own` says whether this node proposed it.
+    fn record_expiry(&self, op: &Op, reply: &Reply, is_own: bool) {
+        let (Op::Expire { why, .. }, Reply::Removed { .. }) = (op, reply) else { return };
+
+        if is_own {
+            self.expired_as_leader.fetch_add(1, Ordering::Relaxed);
+        }
+        self.expired[*why as usize].fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 /// How far this node has applied the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
@@ -133,7 +141,7 @@ pub(crate) struct Applier {
     /// Notified when the outbox has been rewound, after a gap in this node's transactions or a
     /// snapshot install.
     pub(crate) outbox_rewound: Notify,
-    pub(crate) expiry: Mutex<SessionDeadlines>,
+    pub(crate) deadlines: SessionDeadlines,
     progress: ordered_watch::Sender<Progress>,
     pub(crate) counters: Counters,
     pub(crate) state_limit: Mutex<StateLimit>,
@@ -159,7 +167,7 @@ impl Applier {
         Arc::new(Applier {
             node,
             incarnation,
-            clock,
+            clock: clock.clone(),
             journal,
             root: ArcSwap::from_pointee(Tree::new()),
             digests: RecentDigests::default(),
@@ -186,7 +194,7 @@ impl Applier {
             apply_ns_per_cost: AtomicU64::new(0),
             outbox_grew: Notify::new(),
             outbox_rewound: Notify::new(),
-            expiry: Mutex::new(SessionDeadlines::new(expiry)),
+            deadlines: SessionDeadlines::new(expiry, clock.clone()),
             progress: ordered_watch::channel(Progress::default()).0,
             counters: Counters::default(),
             state_limit: Mutex::new(StateLimit::NONE),
@@ -352,111 +360,6 @@ impl Applier {
             }
         }
     }
-
-    /// Keeps the expiry queue in sync with the tree's sessions. Every node does this, so that a new
-    /// leader has the queue ready.
-    fn update_expiry_for_session(
-        &self,
-        tree: &Tree,
-        origin: NodeId,
-        op: &Op,
-        reply: &Reply,
-        now: MonotonicTime,
-    ) {
-        let mut expiry = self.expiry.lock();
-        match (op, reply) {
-            // A retried request gets the stored response, even if the session has been closed
-            // since.
-            (_, Reply::Session { session, .. }) if tree.session(*session).is_none() => {}
-            (
-                Op::OpenSession { .. }
-                | Op::AttachSession { .. }
-                | Op::Grant { .. }
-                | Op::OpenConsulSession { .. }
-                | Op::OpenTiedConsulSession { .. },
-                Reply::Session { session, timeout_ms },
-            ) => {
-                let source = HeartbeatSource { node: origin, term: 0, zxid: tree.zxid() };
-                expiry.insert_from(source, *session, *timeout_ms, now);
-
-                // A client that resumes its own session may still rely on the old deadline. One
-                // that changes the TTL of its instance expects the new one immediately.
-                if matches!(op, Op::AttachSession { owner: None, .. })
-                    && tree.is_managed_session(*session)
-                {
-                    expiry.shorten_to_timeout(*session, now);
-                }
-            }
-            (Op::CloseSession { session, .. }, Reply::Removed { .. }) => {
-                expiry.remove(*session);
-            }
-            (Op::Expire { session, why, .. }, Reply::Removed { .. }) => {
-                expiry.remove(*session);
-                self.counters.expired[*why as usize].fetch_add(1, Ordering::Relaxed);
-            }
-            (Op::Expire { session, .. }, Reply::Held { for_ms }) => {
-                expiry.postpone(*session, now + *for_ms);
-            }
-            _ => {}
-        }
-    }
-
-    /// Updates the expiry queue when a system znode shows that a session is no longer suspect, that
-    /// its provider is dead, or that a failed check has ended it.
-    fn update_expiry_for_records(&self, tree: &Tree, events: &[Event], now: MonotonicTime) {
-        for event in events {
-            let path = event.path.as_str();
-            if event.kind == EventKind::Deleted {
-                if event.path.parent_str() == Some(SUSPECTS)
-                    && let Some(session) = Suspect::session_from_path(&event.path)
-                {
-                    self.expiry.lock().end_hold(session, now);
-                } else if event.path.parent_str() == Some(CONSUL_SESSIONS)
-                    && tree.session(event.stat.ephemeral_owner).is_none()
-                {
-                    self.expiry.lock().remove(event.stat.ephemeral_owner);
-                }
-            } else if is_health_path(path)
-                && let Some(finding) = event.data.as_deref().and_then(HealthRecord::read)
-                && finding.health() == Health::Gone
-            {
-                let owner = health_record_target(path)
-                    .and_then(|instance| tree.get(instance.as_str())?.ephemeral_owner());
-                if let Some(session) = owner {
-                    self.expiry.lock().set_gone(session, now);
-                }
-            }
-        }
-    }
-
-    /// Rebuilds the expiry queue from a snapshot. Every session gets at least its full timeout.
-    fn rebuild_expiry(&self, tree: &Tree) {
-        let now = MonotonicTime::now(&self.clock);
-        let mut expiry = self.expiry.lock();
-        expiry.clear();
-
-        let source = HeartbeatSource { zxid: tree.zxid(), ..HeartbeatSource::default() };
-        for (session, record) in tree.sessions() {
-            expiry.insert_from(source, session, record.timeout_ms(), now);
-        }
-
-        // A session that removal protection holds stays until the hold ends.
-        for (_, session) in tree.suspects_after("") {
-            let until_ms = tree.suspect(session).map(|suspect| suspect.hold_until_cluster_ms);
-            let until = ClusterTime::from_cluster_ms(until_ms.unwrap_or(0));
-            let hold_ms = until.ms_since(ClusterTime::last_applied(tree));
-            let timeout_ms =
-                tree.session(session).map_or(0, |record| u64::from(record.timeout_ms()));
-            expiry.postpone(session, now + hold_ms.max(timeout_ms));
-        }
-
-        for (path, _) in tree.gone() {
-            if let Some(session) = tree.get(path.as_str()).and_then(|znode| znode.ephemeral_owner())
-            {
-                expiry.set_gone(session, now);
-            }
-        }
-    }
 }
 
 /// A log entry that opens or closes this many sessions is part of a mass deployment. No port has a
@@ -529,24 +432,20 @@ impl ApplySink for Applier {
 
                     if let Ok(reply) = &applied.result {
                         let (op, reply) = session_part(&txn.op, reply);
-                        // Few transactions affect sessions. Avoid taking the expiry lock for the
-                        // others.
+                        // Few transactions affect sessions. Avoid taking the lock of the deadlines
+                        // for the others.
                         if matches!(
                             reply,
                             Reply::Session { .. } | Reply::Removed { .. } | Reply::Held { .. }
                         ) {
-                            let is_expiry =
-                                matches!((op, reply), (Op::Expire { .. }, Reply::Removed { .. }));
-                            if is_own && is_expiry {
-                                self.counters.expired_as_leader.fetch_add(1, Ordering::Relaxed);
-                            }
-                            self.update_expiry_for_session(tree, txn.origin.node, op, reply, now);
+                            self.deadlines.on_session_change(tree, txn.origin.node, op, reply, now);
+                            self.counters.record_expiry(op, reply, is_own);
                             session_changes.push((op.clone(), reply.clone()));
                         }
                     }
 
                     if !applied.events.is_empty() {
-                        self.update_expiry_for_records(tree, &applied.events, now);
+                        self.deadlines.on_events(tree, &applied.events, now);
                         changes.push((applied.zxid, applied.events, urgency));
                     }
 
@@ -631,7 +530,7 @@ impl ApplySink for Applier {
             }
         });
 
-        self.rebuild_expiry(tree);
+        self.deadlines.on_snapshot(tree, MonotonicTime::now(&self.clock));
         self.set_progress(index, tree.zxid());
     }
 }

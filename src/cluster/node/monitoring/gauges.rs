@@ -105,7 +105,7 @@ impl NodeMonitoring<'_> {
         let backup_s = tree.last_backup().map_or(0.0, |last| last.at_ms as f64 / 1e3);
         let denied = &applier.counters.denied;
         let observed = &applier.counters.observed;
-        let sessions_tracked = applier.expiry.lock().count();
+        let sessions_tracked = applier.deadlines.count();
         let snapshots = snapshots.stats();
         let copies_refused: u64 =
             cluster.copies.lock().values().map(|rejection| rejection.times).sum();

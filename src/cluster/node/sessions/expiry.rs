@@ -1,12 +1,13 @@
 //! Expires sessions that have timed out. The leader gathers what it knows about each client and
 //! proposes `Expire`, and the tree makes the decision (see
 //! [`roost_core::policy::verdict::decide_expiry`]).
+//!
+//! `src/cluster/node/apply/deadlines/postponing.rs` lists everything that can postpone an expiry.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use roost_core::limits::CLOSES_PER_TICK_MAX;
 use roost_core::tree::{ExpiryDecision, Tree};
-use roost_core::types::{Error, Feature, Op, SessionId, Silence};
+use roost_core::types::{Error, Op, SessionId};
 
 use super::protection;
 use crate::node::instances::health::has_probe_policy;
@@ -16,22 +17,11 @@ use crate::node::writing::propose::{Concern, Proposer};
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
 
-/// How long a session's expiry is postponed to await a probe that a policy requires, in
-/// milliseconds.
-const PROBE_WAIT_MS: u64 = 1_000;
-/// How long the locks of an etcd lease outlast its TTL, in milliseconds. etcd's Go client counts
-/// the TTL from the response to its keep-alive, and compares it with the clock only once per
-/// second.
-const ETCD_LOCK_GRACE_MS: u32 = 1_250;
-/// The number of ticks over which all sessions are scanned for late heartbeats.
-const LATE_SCAN_TICKS: usize = 5;
-/// The minimum number of sessions to scan per tick.
-const LATE_SCAN_SESSIONS_MIN: usize = 1_000;
-
 /// Proposes to expire the sessions that have timed out, as the leader of `leading_term`.
 pub(crate) fn expire_sessions(node: &Node, now: MonotonicTime, leading_term: Option<u64>) {
     let Some(term) = leading_term else { return };
-    let expired = node.inner.applier.expiry.lock().expired(now, CLOSES_PER_TICK_MAX);
+    let deadlines = &node.inner.applier.deadlines;
+    let expired = deadlines.take_expired(now);
     if expired.is_empty() {
         return;
     }
@@ -41,35 +31,30 @@ pub(crate) fn expire_sessions(node: &Node, now: MonotonicTime, leading_term: Opt
     let mut expiring = Vec::new();
     let mut proposers = Vec::new();
     for session in expired {
-        // The queue keeps returning a session until its expiry has been applied.
+        // A session keeps timing out until its expiry has been applied.
         let Some(proposer) = Proposer::new(node, Concern::Expiry(session)) else { continue };
         let Some(record) = root.session(session) else {
-            node.inner.applier.expiry.lock().remove(session);
+            deadlines.forget(session);
             continue;
         };
 
-        if may_hold_etcd_lock(&root, session)
-            && node.inner.applier.expiry.lock().extend_once(session, ETCD_LOCK_GRACE_MS, now)
-        {
+        if deadlines.extend_for_lock(&root, session, now) {
             continue;
         }
 
         if needs_probe(node, &root, session) {
             node.inner.instances.liveness_checks.request([LivenessCheck::Session(session)]);
-            node.inner.applier.expiry.lock().postpone(session, now + PROBE_WAIT_MS);
+            deadlines.wait_for_probe(session, now);
             continue;
         }
 
-        let silence = classify_silence(node, &root, session);
+        let silence = deadlines.classify_silence(&root, session);
         let fate = root.fate(session, silence, cluster_time.as_cluster_ms());
-        let mut expiry = node.inner.applier.expiry.lock();
         match fate {
             ExpiryDecision::Lives => {
-                expiry.touch(session, record.timeout_ms(), now);
+                deadlines.renew_without_heartbeat(session, record.timeout_ms(), now);
             }
-            ExpiryDecision::Stays(for_ms) => {
-                expiry.postpone(session, now + for_ms);
-            }
+            ExpiryDecision::Stays(for_ms) => deadlines.keep_until(session, now + for_ms),
             fate => {
                 expiring.push((session, record.owner(), silence, fate));
                 proposers.push(proposer);
@@ -86,57 +71,24 @@ pub(crate) fn expire_sessions(node: &Node, now: MonotonicTime, leading_term: Opt
     }
 }
 
-/// Returns whether `session` is a lease with etcd keys, and holds something other than instances.
-fn may_hold_etcd_lock(tree: &Tree, session: SessionId) -> bool {
-    session.is_lease()
-        && tree.must_end_on_time(session)
-        && tree.ephemerals(session).any(|path| path.key().is_some())
-}
-
 /// Returns whether a policy requires a probe of the session's provider whose result is still
 /// unknown. The leader waits for it only once.
 fn needs_probe(node: &Node, tree: &Tree, session: SessionId) -> bool {
-    let is_known = || {
-        let expiry = node.inner.applier.expiry.lock();
-        expiry.is_postponed(session) || expiry.probe_result(session).is_some()
-    };
-
     node.inner.instances.prober.is_some()
         && has_probe_policy(tree, session)
-        && !is_known()
+        && !node.inner.applier.deadlines.is_probed_or_held(session)
         && !tree.must_end_on_time(session)
-}
-
-/// Classifies a silent session by the strongest evidence that the leader has.
-pub(super) fn classify_silence(node: &Node, tree: &Tree, session: SessionId) -> Silence {
-    if tree.is_dead(session) {
-        return Silence::Refused;
-    }
-
-    let expiry = node.inner.applier.expiry.lock();
-    if expiry.probe_result(session) == Some(true) {
-        Silence::Answers
-    } else if tree.has(Feature::DisconnectsAreDeaths) && expiry.is_disconnected(session) {
-        Silence::Disconnected
-    } else {
-        Silence::Silent
-    }
 }
 
 /// Requests probes of the providers whose heartbeats are late, and the revival of dead providers
 /// that have sent one.
 pub(crate) fn request_liveness_checks(node: &Node, now: MonotonicTime) {
     let checks = &node.inner.instances.liveness_checks;
-    let (late, returned) = {
-        let mut expiry = node.inner.applier.expiry.lock();
-        let scan_count = (expiry.count() / LATE_SCAN_TICKS).max(LATE_SCAN_SESSIONS_MIN);
-        let has_providers = checks.has_providers.load(Relaxed);
-        let late = if has_providers { expiry.scan_late(now, scan_count) } else { Vec::new() };
-        (late, expiry.take_returned())
-    };
+    let has_providers = checks.has_providers.load(Relaxed);
+    let sessions = node.inner.applier.deadlines.take_sessions_to_check(has_providers, now);
 
-    let late = late.into_iter().map(LivenessCheck::Late);
-    checks.request(returned.into_iter().map(LivenessCheck::Returned).chain(late));
+    let late = sessions.late.into_iter().map(LivenessCheck::Late);
+    checks.request(sessions.returned.into_iter().map(LivenessCheck::Returned).chain(late));
 }
 
 impl NodeSessions<'_> {
@@ -147,7 +99,7 @@ impl NodeSessions<'_> {
         if !self.node.is_leading() {
             return Vec::new();
         }
-        self.node.inner.applier.expiry.lock().deadlines().collect()
+        self.node.inner.applier.deadlines.list()
     }
 
     /// Returns how long `session` will live without another heartbeat, in milliseconds. Fails with
@@ -163,8 +115,7 @@ impl NodeSessions<'_> {
 
 /// Returns the remaining lifetime of `session`, or `None` if this node is not the leader.
 pub(crate) fn local_remaining_ms(node: &Node, session: SessionId) -> Option<u64> {
-    let applier = &node.inner.applier;
-    applier.expiry.lock().remaining_ms(session, node.monotonic_time()).filter(|_| node.is_leading())
+    node.inner.applier.deadlines.remaining_ms(session).filter(|_| node.is_leading())
 }
 
 #[cfg(test)]
@@ -218,7 +169,7 @@ mod tests {
     /// Closes a client's connection, and waits until the leader knows about it.
     async fn disconnect(node: &Node, session: SessionId) {
         node.sessions().on_client_disconnect(session, None);
-        let is_known = || node.inner.applier.expiry.lock().has_lost_connection(session);
+        let is_known = || node.inner.applier.deadlines.has_lost_connection(session);
         let deadline = PollDeadline::start();
         while !is_known() {
             deadline.check();

@@ -16,7 +16,7 @@
 //! its size is the likely reason that it is slow. Each attempt would be larger than the last, until
 //! the leader finished none in time. The node waits instead, and has the leader delay expiry.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -30,12 +30,10 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use roost_core::codec;
 use roost_core::limits::{
-    EPHEMERALS_SEEN_MAX, LOST_CONNECTIONS_MAX, PEER_PAYLOAD_BYTES_MAX, RENEWALS_MAX,
-    TOUCHES_PER_REPORT_MAX,
+    LOST_CONNECTIONS_MAX, PEER_PAYLOAD_BYTES_MAX, RENEWALS_MAX, TOUCHES_PER_REPORT_MAX,
 };
 use roost_core::session::{HeartbeatSource, NodeStability};
-use roost_core::tree::Tree;
-use roost_core::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
+use roost_core::types::{Error, Feature, NodeId, Owner, SessionId};
 
 use super::confirmation::ConfirmedReport;
 use super::{MANY_SESSIONS, overdue, stalls};
@@ -271,35 +269,15 @@ impl Reports {
     }
 }
 
-/// Resets the timeout of each of `sessions` on the leader. Returns those that are unknown or
-/// already closing, since an `Expire` in the log would break the promise that a renewal makes.
+/// Resets the timeout of each of `sessions` on the leader. Returns those that were not renewed.
 fn apply_heartbeats(node: &Node, from: NodeId, sessions: &[SessionId]) -> Vec<SessionId> {
     let applier = &node.inner.applier;
     let now = node.monotonic_time();
     let root = applier.root();
     let source = HeartbeatSource { node: from, term: node.leadership().term, zxid: root.zxid() };
-    let mut expiry = applier.expiry.lock();
 
-    let mut unknown = Vec::new();
-    let mut is_any_late = false;
-    for session in sessions {
-        let timeout_ms = root.session(*session).map(|record| record.timeout_ms());
-        let late_before = timeout_ms
-            .and_then(|ms| now.as_monotonic_ms().checked_sub(u64::from(ms / 2)))
-            .map(MonotonicTime::from_monotonic_ms);
-        is_any_late |= late_before.is_some_and(|time| !expiry.has_heartbeat_since(*session, time));
-
-        let is_alive = !expiry.is_closing(*session)
-            && timeout_ms.is_some_and(|ms| expiry.touch_from(source, *session, ms, now));
-        if !is_alive {
-            unknown.push(*session);
-        }
-    }
-
-    if is_any_late {
-        node.inner.sessions.rounds.record_late_heartbeat(from, now);
-    }
-    unknown
+    let on_late = || node.inner.sessions.rounds.record_late_heartbeat(from, now);
+    applier.deadlines.record_heartbeats(&root, source, sessions, now, on_late)
 }
 
 /// Passes `sessions` to `select` a few at a time, and returns all that it has selected.
@@ -508,8 +486,7 @@ async fn send_heartbeats(node: &Node, sessions: &[SessionId]) -> Option<Vec<Sess
 }
 
 /// Handles a report of client disconnects on the leader. A session that still belongs to the closed
-/// connection is cut down to its grace period. This also records whether other providers of the
-/// same services disconnected at the same time.
+/// connection is cut down to its grace period.
 pub(crate) fn handle_disconnects(node: &Node, disconnects: Vec<Disconnect>) {
     let applier = &node.inner.applier;
     let now = node.monotonic_time();
@@ -518,29 +495,10 @@ pub(crate) fn handle_disconnects(node: &Node, disconnects: Vec<Disconnect>) {
     for (session, owner, grace_ms) in disconnects {
         let owner = Some(owner).filter(|owner| *owner != NO_OWNER);
         let is_same_owner = root.session(session).is_some_and(|record| record.owner() == owner);
-        if is_same_owner && applier.expiry.lock().start_grace_period(session, grace_ms, now) {
-            let recent = applier.expiry.lock().recently_disconnected(now);
-            let neighbours = neighbours(&root, session, &recent);
-            applier.expiry.lock().disconnect(session, neighbours, now, root.zxid());
+        if is_same_owner && applier.deadlines.record_disconnect(&root, session, grace_ms, now) {
             tracing::debug!(%session, grace_ms, "the client closed its connection: its session will expire unless it reconnects");
         }
     }
-}
-
-/// Returns those of `others` that provide one of the same services as `session`, each with the zxid
-/// of `session`'s registration in that service.
-///
-/// Cost: O(ephemeral znodes · log services). This matters because hundreds of providers with
-/// hundreds of services each can disconnect at once.
-fn neighbours(tree: &Tree, session: SessionId, others: &[SessionId]) -> Vec<(SessionId, Zxid)> {
-    let provided: HashMap<ZnodePath, Zxid> = tree.provided_by(session).collect();
-    let mut neighbours = Vec::new();
-    for other in others.iter().filter(|other| **other != session && !provided.is_empty()) {
-        let ephemerals = tree.ephemerals(*other).take(EPHEMERALS_SEEN_MAX);
-        let shared = ephemerals.filter_map(|path| provided.get(path.parent_str()?));
-        neighbours.extend(shared.map(|registered| (*other, *registered)));
-    }
-    neighbours
 }
 
 /// Handles heartbeats from the node `from` on the leader, and responds with the unknown sessions.
@@ -672,7 +630,7 @@ mod tests {
             let waiting = keep_alive(&node, &sessions, Attempt { started_at: since, has_failed });
             let Err(_) = tokio::time::timeout(Duration::from_millis(3_200), waiting).await;
 
-            let delay_ms = node.inner.applier.expiry.lock().longest_wait_ms(since);
+            let delay_ms = node.inner.applier.deadlines.longest_wait_ms(since);
             assert_eq!(delay_ms / 1_000, delay_s);
             assert_eq!(reporting.completed() > completed, is_progress);
         }

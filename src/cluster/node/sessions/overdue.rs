@@ -33,7 +33,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use roost_core::limits::{HANDED_OVER_SESSIONS_MAX, OVERDUE_SESSIONS_MAX};
 use roost_core::session::{COUNTED_OUTAGE_MS, OUTAGE_ALLOWANCE_MS};
 use roost_core::types::{Feature, NodeId, SessionId, Zxid};
 
@@ -54,9 +53,6 @@ const DEDUCTED_MS_MAX: u64 = PUBLISH_INTERVAL.as_millis() as u64 + COUNTED_OUTAG
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the other voters once a quorum has responded.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
-/// The least time that a session has after a transfer, in milliseconds. Heartbeats that arrived
-/// during the transfer still have to be reported.
-const HANDED_OVER_MS_MIN: u32 = 500;
 
 /// A leader's term, and the number of one of its messages.
 type MessageId = (u64, u64);
@@ -99,7 +95,7 @@ pub(crate) struct OverdueResponse {
 #[derive(Default)]
 pub(crate) struct OverdueState {
     stored: Mutex<StoredList>,
-    /// Lock order: `published` before the applier's `expiry`.
+    /// Lock order: `published` before the applier's `deadlines`.
     published: Mutex<PublishedSessions>,
 }
 
@@ -206,14 +202,8 @@ pub(crate) fn serve(node: &Node, call: OverdueCall) -> Option<OverdueResponse> {
 /// gap, clients may need their full timeout to find the new leader.
 fn hand_over(node: &Node, term: u64) -> Option<SessionList> {
     let zxid = node.local().zxid();
-    let expiry = node.inner.applier.expiry.lock();
-    let (valid_in, valid_until) = expiry.last_valid()?;
-
-    let is_recent = node.monotonic_time().ms_since(valid_until) <= node.cluster().lease_ms();
-    (valid_in == term && is_recent).then(|| {
-        let remaining_ms = expiry.remaining_times(HANDED_OVER_SESSIONS_MAX).into_iter().collect();
-        SessionList { zxid, membership: None, remaining_ms }
-    })
+    let remaining_ms = node.inner.applier.deadlines.hand_over(term, node.cluster().lease_ms())?;
+    Some(SessionList { zxid, membership: None, remaining_ms })
 }
 
 impl NodeSessions<'_> {
@@ -221,7 +211,7 @@ impl NodeSessions<'_> {
     /// handed over the leadership. Call this before the node stops.
     pub async fn hand_over_deadlines(self) {
         let node = self.node;
-        let Some((term, valid_until)) = node.inner.applier.expiry.lock().last_valid() else {
+        let Some((term, valid_until)) = node.inner.applier.deadlines.last_valid() else {
             return;
         };
 
@@ -340,7 +330,7 @@ pub(super) async fn run(node: Node) {
 
 /// Waits for the next tick at which sessions are able to expire.
 async fn wait_for_valid_deadlines(node: &Node) {
-    let last_valid = || node.inner.applier.expiry.lock().last_valid();
+    let last_valid = || node.inner.applier.deadlines.last_valid();
     let outdated = last_valid();
     while last_valid() == outdated {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -365,7 +355,7 @@ async fn inherit(node: &Node, term: u64) {
     };
     let collected_at = node.monotonic_time();
 
-    while applier.expiry.lock().last_valid().is_none_or(|(valid_in, _)| valid_in != term) {
+    while applier.deadlines.last_valid().is_none_or(|(valid_in, _)| valid_in != term) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if node.consensus().own_membership().0 != membership {
@@ -379,16 +369,11 @@ async fn inherit(node: &Node, term: u64) {
 
     let age_ms = deductible_ms(node, collected_at);
     let now = node.monotonic_time();
-    let mut expiry = applier.expiry.lock();
-    if let Some(list) = responses.iter().find_map(|response| response.handed_over.as_ref()) {
-        for (session, remaining_ms) in &list.remaining_ms {
-            expiry.inherit(*session, HANDED_OVER_MS_MIN.max(*remaining_ms), list.zxid);
-        }
-    }
-    for (session, (remaining_ms, zxid)) in limits {
-        let remaining_ms = remaining_ms.saturating_sub(age_ms).saturating_add(allowance_ms);
-        expiry.inherit_limit(session, remaining_ms, zxid, now);
-    }
+    let handed_over = responses.iter().find_map(|response| response.handed_over.as_ref());
+    let limits = limits.into_iter().map(|(session, (remaining_ms, zxid))| {
+        (session, remaining_ms.saturating_sub(age_ms).saturating_add(allowance_ms), zxid)
+    });
+    applier.deadlines.inherit(handed_over.map(|list| (&list.remaining_ms, list.zxid)), limits, now);
 }
 
 /// Returns what to deduct from remaining times that were worked out at `then`. That is usually less
@@ -401,12 +386,9 @@ fn deductible_ms(node: &Node, then: MonotonicTime) -> u32 {
 
 /// Returns the overdue sessions, with the time that they have left now.
 fn overdue_sessions(node: &Node) -> Vec<(SessionId, u32)> {
-    let expiry = node.inner.applier.expiry.lock();
-    let mut overdue = expiry.overdue(OVERDUE_SESSIONS_MAX);
-    let last_valid = expiry.last_valid();
-    drop(expiry);
+    let (mut overdue, last_tick) = node.inner.applier.deadlines.overdue();
 
-    let age_ms = last_valid.map_or(0, |(_, last_tick)| deductible_ms(node, last_tick));
+    let age_ms = last_tick.map_or(0, |last_tick| deductible_ms(node, last_tick));
     for (_, remaining_ms) in &mut overdue {
         *remaining_ms = remaining_ms.saturating_sub(age_ms);
     }

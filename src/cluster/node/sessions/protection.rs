@@ -9,7 +9,6 @@ use roost_core::system::Suspect;
 use roost_core::tree::{ExpiryDecision, Tree};
 use roost_core::types::{CONSUL_SESSIONS, Error, Op, Owner, SessionId, Silence, ZnodePath};
 
-use super::expiry::classify_silence;
 use crate::node::time::MonotonicTime;
 use crate::node::writing::propose::{Concern, Proposer, leading_term};
 use crate::node::{Node, NodeSessions};
@@ -43,9 +42,7 @@ impl NodeSessions<'_> {
 /// Returns which of `sessions` are still silent, or `None` if this node is not the leader.
 pub(crate) fn local_still_silent(node: &Node, sessions: &[SessionId]) -> Option<StillSilent> {
     let term = leading_term(node)?;
-    let expiry = node.inner.applier.expiry.lock();
-    let is_silent = |id: &&SessionId| expiry.is_postponed(**id) || expiry.is_closing(**id);
-    let sessions = sessions.iter().filter(is_silent).copied().collect();
+    let sessions = node.inner.applier.deadlines.select_silent(sessions);
     Some(StillSilent { sessions, term })
 }
 
@@ -76,6 +73,7 @@ pub(crate) fn check_suspects(node: &Node, after: &str, now: MonotonicTime) -> St
         _ => String::new(),
     };
 
+    let deadlines = &node.inner.applier.deadlines;
     let cluster_time = node.cluster_time();
     for (path, session) in batch {
         if root.session(session).is_none() {
@@ -83,20 +81,16 @@ pub(crate) fn check_suspects(node: &Node, after: &str, now: MonotonicTime) -> St
             continue;
         }
 
-        let (is_postponed, is_closing) = {
-            let expiry = node.inner.applier.expiry.lock();
-            (expiry.is_postponed(session), expiry.is_closing(session))
-        };
-        if !is_postponed && !is_closing {
+        if !deadlines.is_silent(session) {
             tracing::info!(%session, "a suspect session resumed its heartbeats and is no longer suspect");
             remove_suspect_record(node, &root, path);
             continue;
         }
 
-        let silence = classify_silence(node, &root, session);
+        let silence = deadlines.classify_silence(&root, session);
         let fate = root.fate(session, silence, cluster_time.as_cluster_ms());
         if !matches!(fate, ExpiryDecision::Held { .. }) {
-            node.inner.applier.expiry.lock().make_due(session, now);
+            deadlines.release_hold(session, now);
         }
     }
     cursor

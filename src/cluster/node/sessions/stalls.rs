@@ -136,19 +136,19 @@ pub(super) async fn report(node: &Node, leader: NodeId) -> bool {
 
 /// Handles a report, on the leader, that a heartbeat may have been waiting for `ms`.
 pub(crate) fn handle_overload(node: &Node, ms: u64) {
-    node.inner.applier.expiry.lock().discount(node.monotonic_time(), ms);
+    node.inner.applier.deadlines.excuse_overload(ms);
 }
 
 /// Handles a report, on the leader, that the process of `paused` did not run for `ms`.
 pub(crate) fn handle_pause(node: &Node, paused: NodeId, ms: u64) {
-    node.inner.applier.expiry.lock().discount_pause(paused, node.monotonic_time(), ms);
+    node.inner.applier.deadlines.excuse_pause_of(paused, ms);
 }
 
 /// Returns the longest wait by which this node, as the leader, has recently delayed expiry.
 pub(super) fn delay_gauge(node: &Node) -> Gauge {
     let since_ms = node.monotonic_time().as_monotonic_ms().saturating_sub(GAUGE_WINDOW_MS);
     let since = MonotonicTime::from_monotonic_ms(since_ms);
-    let delay_ms = node.inner.applier.expiry.lock().longest_wait_ms(since);
+    let delay_ms = node.inner.applier.deadlines.longest_wait_ms(since);
     ("roost_expiry_delay_seconds", delay_ms as f64 / 1e3)
 }
 

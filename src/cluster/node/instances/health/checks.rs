@@ -181,7 +181,7 @@ pub(super) fn record_result(
             // Renew the session, because reports did not while a check was critical.
             let timeout_ms = tree.session(session).map_or(0, |record| record.timeout_ms());
             let now = node.monotonic_time();
-            node.inner.applier.expiry.lock().touch(session, timeout_ms, now);
+            node.inner.applier.deadlines.renew_without_heartbeat(session, timeout_ms, now);
         }
         return None;
     }

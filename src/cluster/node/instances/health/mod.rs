@@ -234,7 +234,7 @@ impl HealthChecker {
                         let Some(czxid) = czxid.filter(is_gone) else { continue };
 
                         // If the proposal is lost, the next heartbeat triggers another one.
-                        node.inner.applier.expiry.lock().set_gone(session, now);
+                        node.inner.applier.deadlines.record_provider_gone(session, now);
                         self.providers.distrust_port(path);
                         proofs.push(LivenessChange {
                             path: path.clone(),
@@ -268,9 +268,8 @@ impl HealthChecker {
                 finding.is_some_and(|(finding, _)| finding.absence == Some(Absence::Refused));
 
             // Whether the client has sent a heartbeat since the probe started.
-            let is_back = |session, since| {
-                node.inner.applier.expiry.lock().has_heartbeat_since(session, since)
-            };
+            let is_back =
+                |session, since| node.inner.applier.deadlines.has_heartbeat_since(session, since);
             proofs.extend(self.providers.on_result(result, now, is_dead, is_back));
 
             if let Some(session) = governed
@@ -279,7 +278,7 @@ impl HealthChecker {
                 // A single responding provider is enough to keep the session.
                 let mut ephemerals = root.ephemerals(session).take(EPHEMERALS_SEEN_MAX);
                 let any_responds = ephemerals.any(|path| self.providers.is_responding(path));
-                node.inner.applier.expiry.lock().set_probe_result(session, any_responds);
+                node.inner.applier.deadlines.record_probe_result(session, any_responds);
             }
         }
 
