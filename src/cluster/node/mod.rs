@@ -427,9 +427,7 @@ impl Node {
         let window_cost = cost + scan_cost(&self.local(), &request.op);
         let charge = flow.map(|flow| Charge { flow, cost: window_cost, bytes });
 
-        let seq =
-            self.inner.applier.outbox.lock().push(encoded, waiter, validity, claim, charge)?;
-        self.inner.applier.outbox_grew.notify_one();
+        let seq = self.inner.applier.outbox.push(encoded, waiter, validity, claim, charge)?;
 
         let usage = ClientUsage {
             work_us: (cost as u64 * self.inner.applier.apply_ns_per_cost.load(Relaxed)) / 1_000,
@@ -570,8 +568,7 @@ impl Node {
         self.inner.consensus.shutdown().await;
 
         let applier = &self.inner.applier;
-        applier
-            .with_subscribers(|subscribers| applier.outbox.lock().clear(&mut subscribers.channels));
+        applier.with_subscribers(|subscribers| applier.outbox.clear(&mut subscribers.channels));
 
         self.inner.tasks.close();
         self.inner.tasks.wait().await;

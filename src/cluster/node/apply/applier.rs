@@ -121,7 +121,7 @@ pub(crate) struct Applier {
     ///
     /// Lock order: `subscribers` before `outbox`.
     pub(crate) subscribers: Mutex<Subscribers>,
-    pub(crate) outbox: Mutex<Outbox>,
+    pub(crate) outbox: Outbox,
     pub(crate) write_window: Mutex<WriteWindow>,
     /// A copy of [`WriteWindow::ns_per_cost`], which every write reads.
     pub(crate) apply_ns_per_cost: AtomicU64,
@@ -136,11 +136,6 @@ pub(crate) struct Applier {
     /// Until when the node counts as being in a storm of new connections.
     pub(crate) storm_until: AtomicMonotonicTime,
 
-    /// Notified when a transaction is added to the outbox.
-    pub(crate) outbox_grew: Notify,
-    /// Notified when the outbox has been rewound, after a gap in this node's transactions or a
-    /// snapshot install.
-    pub(crate) outbox_rewound: Notify,
     pub(crate) deadlines: SessionDeadlines,
     progress: ordered_watch::Sender<Progress>,
     pub(crate) counters: Counters,
@@ -189,11 +184,9 @@ impl Applier {
             blocks: ordered_watch::channel(Blocks::default()).0,
             connections: AtomicU64::new(1),
             storm_until: AtomicMonotonicTime::default(),
-            outbox: Mutex::new(Outbox::new()),
+            outbox: Outbox::new(),
             write_window: Mutex::default(),
             apply_ns_per_cost: AtomicU64::new(0),
-            outbox_grew: Notify::new(),
-            outbox_rewound: Notify::new(),
             deadlines: SessionDeadlines::new(expiry, clock.clone()),
             progress: ordered_watch::channel(Progress::default()).0,
             counters: Counters::default(),
@@ -330,6 +323,10 @@ impl Applier {
         if results.is_empty() && gaps.is_empty() {
             return;
         }
+        debug_assert!(
+            results.iter().all(|(_, result)| result.zxid <= self.root.load().zxid()),
+            "a transaction is published before its response is sent"
+        );
 
         let window = {
             let (mut window, now_us) = (self.write_window.lock(), self.clock.now_micros());
@@ -338,27 +335,7 @@ impl Applier {
             }
             window.size(now_us / 1_000)
         };
-        let mut outbox = self.outbox.lock();
-        outbox.set_window(window);
-
-        for (seq, result) in results {
-            debug_assert!(
-                result.zxid <= self.root.load().zxid(),
-                "a transaction is published before its response is sent"
-            );
-            outbox.on_applied(seq, result, &mut subscribers.channels);
-        }
-
-        // Writes that were waiting for their turn may have moved up.
-        if outbox.has_unsent() {
-            self.outbox_grew.notify_one();
-        }
-
-        for seq in gaps {
-            if outbox.on_gap(seq) {
-                self.outbox_rewound.notify_one();
-            }
-        }
+        self.outbox.on_applied(results, gaps, window, &mut subscribers.channels);
     }
 }
 
@@ -525,8 +502,7 @@ impl ApplySink for Applier {
                     let (zxid, result) = tree.stored_result(session, key)?;
                     Some(TxnResult { zxid, result: result.clone() })
                 };
-                self.outbox.lock().on_snapshot(seq, stored_result, &mut subscribers.channels);
-                self.outbox_rewound.notify_one();
+                self.outbox.on_snapshot(seq, stored_result, &mut subscribers.channels);
             }
         });
 

@@ -33,7 +33,7 @@ pub(super) async fn run(node: Node) {
 
         // Small entries still arrive over a link that loses large packets. They say nothing about
         // the writes that this node is trying to send to the leader.
-        let own_writes = node.inner.applier.outbox.lock().seqs();
+        let own_writes = node.inner.applier.outbox.seqs();
         if node.is_leading() {
             replicating.record(has_leader && is_behind(&node), commit_position(&node));
         } else if are_probes_failing && !own_writes.is_empty() {

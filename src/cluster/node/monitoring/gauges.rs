@@ -71,7 +71,7 @@ impl NodeMonitoring<'_> {
 
     /// Returns the number of writes from this node's clients that have not been applied yet.
     pub fn writes_waiting(self) -> usize {
-        self.node.inner.applier.outbox.lock().len()
+        self.node.inner.applier.outbox.len()
     }
 
     /// Returns how full the fuller of the write queue and the renewal queue is, in thousandths.

@@ -263,7 +263,7 @@ impl Channel {
     /// `Busy` can mean that the client has used up its share. Try again after the next response.
     pub fn submit(&mut self, op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
         if let Some(flow) = &self.flow
-            && self.node.inner.applier.outbox.lock().must_hold_back(flow, self.last_seq)
+            && self.node.inner.applier.outbox.must_hold_back(flow, self.last_seq)
         {
             let usage = ClientUsage { waits: 1, ..ClientUsage::default() };
             self.node.monitoring().record_usage(&self.authority, usage, || describe_write(&op));

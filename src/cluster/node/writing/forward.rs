@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use roost_core::batch;
-use roost_core::limits::{CHUNK_BYTES_MAX, CHUNK_TXNS_MAX, PEER_SILENCE_MS_MAX};
+use roost_core::limits::PEER_SILENCE_MS_MAX;
 use roost_core::types::NodeId;
 
 use super::batcher::{Chunk, ChunkSource};
@@ -101,41 +101,26 @@ async fn send_until<E, S: Future<Output = Result<(), E>>>(
 ) {
     // If this process has just resumed from a pause, it has yet to notice which clients have left.
     let now = MonotonicTime::now(&applier.clock);
-    let awaited_since = applier.outbox.lock().awaited_since();
+    let awaited_since = applier.outbox.awaited_since();
     if awaited_since.is_some_and(|since| now.ms_since(since) >= PEER_SILENCE_MS_MAX) {
         tokio::time::sleep(NodeCluster::FAILOVER_CONFIRMATION).await;
     }
 
     let sending = async { while send(next_chunk(applier, term).await).await.is_ok() {} };
-    applier.outbox.lock().rewind();
+    applier.outbox.rewind();
     tokio::select! {
         biased;
         _ = closed => {}
-        () = applier.outbox_rewound.notified() => {}
+        () = applier.outbox.wait_until_rewound() => {}
         () = sending => {}
     }
 }
 
 /// Waits for unsent transactions, and returns the next chunk of them.
 async fn next_chunk(applier: &Applier, term: u64) -> Vec<Bytes> {
-    loop {
-        let (first_seq, chunk) = {
-            let now = MonotonicTime::now(&applier.clock);
-            let mut outbox = applier.outbox.lock();
-            (
-                outbox.next_unsent_seq(),
-                outbox.take_unsent(now, term, CHUNK_TXNS_MAX, CHUNK_BYTES_MAX),
-            )
-        };
-        if !chunk.is_empty() {
-            applier.write_window.lock().on_sent(first_seq, applier.clock.now_micros());
-            return chunk;
-        }
-
-        applier.outbox_grew.notified().await;
-        // Yield, so that other clients can add their writes to this chunk.
-        tokio::task::yield_now().await;
-    }
+    let (first_seq, chunk) = applier.outbox.next_chunk(&applier.clock, term).await;
+    applier.write_window.lock().on_sent(first_seq, applier.clock.now_micros());
+    chunk
 }
 
 /// Feeds a stream of writes from another node into a lane of the leader's batcher. Returns, and

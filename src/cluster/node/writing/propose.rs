@@ -95,7 +95,7 @@ impl PendingProposals {
 
 /// Returns whether this node has proposed something about `concern` and has not applied it yet.
 pub(crate) fn is_pending(node: &Node, concern: &Concern) -> bool {
-    let front_seq = node.inner.applier.outbox.lock().seqs().start;
+    let front_seq = node.inner.applier.outbox.seqs().start;
 
     let mut proposals = node.inner.proposals.lock();
     proposals.remove_applied(front_seq);
@@ -155,7 +155,7 @@ impl<'a> Proposer<'a> {
             return;
         }
 
-        let end_seq = self.node.inner.applier.outbox.lock().seqs().end;
+        let end_seq = self.node.inner.applier.outbox.seqs().end;
         let mut proposals = self.node.inner.proposals.lock();
         for concern in &self.concerns {
             proposals.insert(concern, end_seq);
@@ -168,7 +168,7 @@ impl Node {
     /// takes. A write that has timed out is still pending, so a background task calls this before
     /// it tries again.
     pub async fn wait_for_pending_writes(&self) {
-        let seqs = || self.inner.applier.outbox.lock().seqs();
+        let seqs = || self.inner.applier.outbox.seqs();
 
         let end_seq = seqs().end;
         while seqs().start < end_seq {

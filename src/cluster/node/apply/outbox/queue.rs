@@ -101,8 +101,8 @@ impl Waiter {
     }
 }
 
-/// The queue of pending transactions. The applier keeps it behind a mutex.
-pub(crate) struct Outbox {
+/// The queue of pending transactions.
+pub(super) struct Queue {
     slots: VecDeque<Slot>,
     flows: FlowTable<UnnumberedWrite>,
     /// The number of writes that wait in `flows`.
@@ -113,7 +113,7 @@ pub(crate) struct Outbox {
 
     /// The sequence number of the next transaction to send.
     cursor: u64,
-    /// Lower sequence numbers were sent before the last [`Outbox::rewind`], so gap reports about
+    /// Lower sequence numbers were sent before the last [`Queue::rewind`], so gap reports about
     /// them are stale.
     sent_before_rewind: u64,
 
@@ -125,10 +125,10 @@ pub(crate) struct Outbox {
     growth: u64,
 }
 
-impl Outbox {
-    pub(crate) fn new() -> Outbox {
+impl Queue {
+    pub(super) fn new() -> Queue {
         let budget = memory_budget(OUTBOX_BYTES_MAX * COPIES_PER_WRITE) / COPIES_PER_WRITE;
-        Outbox {
+        Queue {
             slots: VecDeque::new(),
             flows: FlowTable::new(),
             waiting: 0,
@@ -144,7 +144,7 @@ impl Outbox {
     /// Accepts an encoded transaction, whose result will go to `waiter`. Returns its sequence
     /// number, or `None` if it waits for its turn. Fails with `Busy` if the queue or the client's
     /// share of it is full, or if the queued transactions may use up the space that `claim` needs.
-    pub(crate) fn push(
+    pub(super) fn push(
         &mut self,
         encoded: Vec<u8>,
         waiter: Waiter,
@@ -197,11 +197,11 @@ impl Outbox {
     /// Returns whether a channel of `flow`, whose latest write was `last_seq`, has to hold back its
     /// next one. A channel may always have one write, so that a busy session cannot starve a quiet
     /// one behind the same proxy.
-    pub(crate) fn must_hold_back(&self, flow: &Flow, last_seq: u64) -> bool {
+    pub(super) fn must_hold_back(&self, flow: &Flow, last_seq: u64) -> bool {
         last_seq >= self.front_seq && self.flows.must_wait(flow)
     }
 
-    pub(crate) fn set_window(&mut self, window: usize) {
+    pub(super) fn set_window(&mut self, window: usize) {
         self.flows.window = window;
     }
 
@@ -223,19 +223,19 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn next_unsent_seq(&self) -> u64 {
+    pub(super) fn next_unsent_seq(&self) -> u64 {
         self.cursor
     }
 
     /// Returns since when the oldest caller has been waiting, if there is any.
-    pub(crate) fn awaited_since(&self) -> Option<MonotonicTime> {
+    pub(super) fn awaited_since(&self) -> Option<MonotonicTime> {
         self.slots.iter().find_map(|slot| match slot.validity {
             Validity::WhileAwaited(since) if !slot.waiter.is_cancelled() => Some(since),
             _ => None,
         })
     }
 
-    pub(crate) fn has_unsent(&self) -> bool {
+    pub(super) fn has_unsent(&self) -> bool {
         self.cursor < self.seqs().end
     }
 
@@ -243,7 +243,7 @@ impl Outbox {
     /// `txns_max` and `bytes_max`, except that the first transaction is taken whatever its size.
     ///
     /// They are meant for the leader of `term`. Those that are no longer valid become no-ops.
-    pub(crate) fn take_unsent(
+    pub(super) fn take_unsent(
         &mut self,
         now: MonotonicTime,
         term: u64,
@@ -275,14 +275,14 @@ impl Outbox {
     }
 
     /// Moves the cursor back to the front, so that every unapplied transaction is sent again.
-    pub(crate) fn rewind(&mut self) {
+    pub(super) fn rewind(&mut self) {
         self.sent_before_rewind = self.cursor;
         self.cursor = self.front_seq;
     }
 
     /// Handles a report that transaction `seq` reached the tree ahead of an earlier one. Rewinds
     /// the queue and returns `true`, unless the report predates the last rewind.
-    pub(crate) fn on_gap(&mut self, seq: u64) -> bool {
+    pub(super) fn on_gap(&mut self, seq: u64) -> bool {
         let is_current = seq >= self.sent_before_rewind;
         if is_current {
             self.rewind();
@@ -291,7 +291,7 @@ impl Outbox {
     }
 
     /// Removes the applied transaction `seq` from the front, and delivers its `result`.
-    pub(crate) fn on_applied(&mut self, seq: u64, result: TxnResult, channels: &mut ChannelTable) {
+    pub(super) fn on_applied(&mut self, seq: u64, result: TxnResult, channels: &mut ChannelTable) {
         if seq < self.front_seq {
             // The queue was cleared for shutdown, but its transactions can still be applied.
             return;
@@ -307,7 +307,7 @@ impl Outbox {
     ///
     /// Their results are lost. A transaction with an idempotency key gets its `stored_result`, and
     /// the others complete with an unknown outcome. Later transactions are sent again.
-    pub(crate) fn on_snapshot(
+    pub(super) fn on_snapshot(
         &mut self,
         last_seq: u64,
         stored_result: impl Fn(SessionId, &str) -> Option<TxnResult>,
@@ -342,16 +342,16 @@ impl Outbox {
     }
 
     /// Returns the sequence numbers of the queued transactions. All lower ones have been applied.
-    pub(crate) fn seqs(&self) -> Range<u64> {
+    pub(super) fn seqs(&self) -> Range<u64> {
         self.front_seq..self.front_seq + self.slots.len() as u64
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.slots.len() + self.waiting
     }
 
     /// Empties the queue, completing every transaction with an unknown outcome.
-    pub(crate) fn clear(&mut self, channels: &mut ChannelTable) {
+    pub(super) fn clear(&mut self, channels: &mut ChannelTable) {
         while let Some(slot) = self.pop() {
             slot.waiter.complete(None, channels);
         }
@@ -398,7 +398,7 @@ mod tests {
     const NOW: MonotonicTime = MonotonicTime::ZERO;
 
     /// Queues a transaction and returns the receiver for its result.
-    fn push(outbox: &mut Outbox) -> Result<oneshot::Receiver<TxnResult>, Error> {
+    fn push(outbox: &mut Queue) -> Result<oneshot::Receiver<TxnResult>, Error> {
         let (waiter, receiver) = oneshot::channel();
         outbox
             .push(
@@ -450,7 +450,7 @@ mod tests {
 
     #[test]
     fn numbers_are_contiguous_and_sent_once_in_order() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let _receivers: Vec<_> = (0..5).map(|_| push(&mut outbox).unwrap()).collect();
 
         assert_eq!(seqs(&outbox.take_unsent(NOW, 1, 2, usize::MAX)), [1, 2]);
@@ -465,7 +465,7 @@ mod tests {
 
     #[test]
     fn a_withdrawn_write_keeps_only_its_origin_and_its_outcome_is_unknown() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let origin = Origin { node: 2, incarnation: 3, seq: 1 };
         let keyed = Txn { origin, idempotency_key: Some("k".into()), ..txn(check()) };
         let (waiter, mut receiver) = oneshot::channel();
@@ -487,7 +487,7 @@ mod tests {
 
     #[test]
     fn results_after_clear_are_dropped() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let mut channels = ChannelTable::new(Bounds::default());
         let mut receivers: Vec<_> = (0..2).map(|_| push(&mut outbox).unwrap()).collect();
 
@@ -499,7 +499,7 @@ mod tests {
 
     #[test]
     fn rewind_resends_unapplied_transactions() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let mut receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
         outbox.take_unsent(NOW, 1, 9, usize::MAX);
 
@@ -513,7 +513,7 @@ mod tests {
 
     #[test]
     fn each_gap_is_acted_on_once() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let _receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
         outbox.take_unsent(NOW, 1, 9, usize::MAX);
         assert!(outbox.on_gap(3));
@@ -528,7 +528,7 @@ mod tests {
 
     #[test]
     fn snapshot_completes_skipped_transactions_and_resends_the_rest() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let (waiter, mut keyed) = oneshot::channel();
         let with_key = Txn { idempotency_key: Some("k".into()), ..txn(check()) };
         outbox
@@ -558,7 +558,7 @@ mod tests {
         Flow { client: ClientId::User(name.into()), is_channel: false }
     }
 
-    fn push_as(outbox: &mut Outbox, name: &str) -> Result<oneshot::Receiver<TxnResult>, Error> {
+    fn push_as(outbox: &mut Queue, name: &str) -> Result<oneshot::Receiver<TxnResult>, Error> {
         let (waiter, receiver) = oneshot::channel();
         let charge = Charge { flow: flow(name), cost: 1, bytes: encoded().len() };
         let pushed = outbox.push(
@@ -572,7 +572,7 @@ mod tests {
     }
 
     /// Applies up to `count` transactions, each with its sequence number as the zxid.
-    fn apply(outbox: &mut Outbox, count: usize) {
+    fn apply(outbox: &mut Queue, count: usize) {
         let mut channels = ChannelTable::new(Bounds::default());
         for _ in 0..count {
             let Some(seq) = outbox.seqs().next() else { break };
@@ -582,7 +582,7 @@ mod tests {
 
     #[test]
     fn a_client_that_floods_the_queue_is_overtaken_and_keeps_its_order() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let mut heavy: Vec<_> = std::iter::from_fn(|| push_as(&mut outbox, "heavy").ok()).collect();
         assert_eq!(heavy.len(), OUTBOX_TXNS_MAX / 4 * 3);
 
@@ -597,7 +597,7 @@ mod tests {
 
     #[test]
     fn two_busy_clients_get_equal_shares_of_the_window() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         outbox.set_window(100);
         let mut receivers = [("first", 5_000), ("second", 1_000)].map(|(name, count)| {
             (0..count).map(|_| push_as(&mut outbox, name).unwrap()).collect::<Vec<_>>()
@@ -612,7 +612,7 @@ mod tests {
 
     #[test]
     fn a_waiting_write_is_dropped_with_its_request() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         outbox.set_window(100);
         let mut receivers: Vec<_> = (0..300).map(|_| push_as(&mut outbox, "a").unwrap()).collect();
         let mut last = receivers.pop().unwrap();
@@ -625,7 +625,7 @@ mod tests {
 
     #[test]
     fn full_queue_rejects_writes_and_keeps_its_contents() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Queue::new();
         let receivers: Vec<_> = (0..OUTBOX_TXNS_MAX).map(|_| push(&mut outbox).unwrap()).collect();
         assert!(matches!(push(&mut outbox), Err(Error::Busy { .. })));
         assert_eq!(outbox.len(), receivers.len());

@@ -95,7 +95,7 @@ impl SlowLeader {
     /// Stalls the next commit, and checks that the leader proposes something early in the stall and
     /// nothing later. Returns the number of proposals once they have been applied.
     async fn stall(&self) -> usize {
-        let pending = || self.node.inner.applier.outbox.lock().len();
+        let pending = || self.node.inner.applier.outbox.len();
         self.stalls_next_commit.store(true, Relaxed);
 
         sleep(STALL / 3).await;
