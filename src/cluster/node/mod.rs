@@ -95,7 +95,10 @@ pub use access::login::uses::PasswordUse;
 pub use access::login::{NewToken, Purpose, SASL_REALM, md5, sasl_hash};
 pub use access::permit::may_subscribe;
 pub use apply::applier::OperationStats;
+pub use apply::subscribers::audience::{SubscriberInfo, SubscriberList};
 pub use apply::subscribers::channels::{CloseReason, Inbox};
+pub use apply::subscribers::connections::ChannelWatches;
+pub use apply::subscribers::streams::{Delivery, ResetReason};
 pub use fairness::read_memory::{EvictableCache, EvictionCandidate, MemoryCharge, ReadMemory};
 pub use fairness::request_meter::{
     ClientMeter, RequestMeter, attribute_request, charge_request, keep_turn, requesting_client,
@@ -134,10 +137,9 @@ pub use sessions::confirmation::ConnectionHeartbeats;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
 pub use start::{NodeOptions, StartError, Storage};
-pub use watching::channel::{Channel, ChannelWatches};
-pub use watching::consumers::{SubscriberInfo, SubscriberList};
+pub use watching::channel::Channel;
 pub use watching::recent::{RecentChange, ZxidStream};
-pub use watching::subscription::{Delivery, ResetReason, Subscription, WatchList};
+pub use watching::subscription::{Subscription, WatchList};
 pub use watching::unconnected::{PollingApi, UnconnectedConsumers};
 
 /// Why a node is not ready to serve clients.
@@ -568,7 +570,7 @@ impl Node {
         self.inner.consensus.shutdown().await;
 
         let applier = &self.inner.applier;
-        applier.with_subscribers(|subscribers| applier.outbox.clear(&mut subscribers.channels));
+        applier.subscribers.abandon_writes(&applier.outbox);
 
         self.inner.tasks.close();
         self.inner.tasks.wait().await;

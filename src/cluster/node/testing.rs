@@ -136,7 +136,7 @@ impl Node {
         let node = Node::lone_with(&MemoryLinks::default(), 1, tree, prober, storage).await;
 
         // As after a restart, the node does not know the changes that led to this state.
-        node.inner.applier.with_subscribers(|subscribers| subscribers.hub.reset_all(zxid));
+        node.inner.applier.subscribers.forget_changes(zxid);
 
         let member =
             Member { node: 1, peer_addr: "1:1".into(), http_addr: "1:2".into(), zk_addr: None };

@@ -450,7 +450,7 @@ impl NodeAccess<'_> {
             readers.chain(sessions).collect()
         };
 
-        clients.extend(self.node.inner.applier.subscribers.lock().channels.clients());
+        clients.extend(self.node.inner.applier.subscribers.channel_clients());
         clients.retain(|(session, _)| session.is_none() || root.session(*session).is_some());
 
         // Sort, so that a truncated list contains the same clients every time.

@@ -4,7 +4,6 @@
 //! clients, synchronously and in that order. A client that has received a response can therefore
 //! read the result of its write.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,20 +14,17 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use roost_core::access::Blocks;
-use roost_core::policy::Kind;
 use roost_core::session::ExpiryQueue;
 use roost_core::tree::Tree;
 use roost_core::types::{Error, NodeId, Op, Outcome, Reply, Txn, Zxid};
-use roost_core::watch::{Bounds, Change, ClockOffset, Hub, Pacer, Rate, Timing};
+use roost_core::watch::{Bounds, Pacer};
 use roost_net::clock::{Clock, cpu_lap_micros};
 
 use super::deadlines::SessionDeadlines;
 use super::outbox::Outbox;
 use super::replay::Replay;
-use super::subscribers::channels::{ChannelTable, CloseReason};
-use super::subscribers::drains::Drains;
-use super::subscribers::spread;
-use super::subscribers::{AppliedTxn, Subscribers, changes_policy};
+use super::subscribers::channels::ChannelTable;
+use super::subscribers::{AppliedEntry, Subscribers, spread};
 use crate::node::TxnResult;
 use crate::node::capacity::space::StateLimit;
 use crate::node::fairness::write_window::WriteWindow;
@@ -113,20 +109,15 @@ pub(crate) struct Applier {
     pub(crate) incarnation: u64,
     pub(crate) clock: Clock,
     pub(crate) journal: Journal,
-    root: ArcSwap<Tree>,
+    /// Shared with the subscribers, which read it under their lock.
+    root: Arc<ArcSwap<Tree>>,
     pub(crate) digests: RecentDigests,
     pub(crate) replay: Replay,
-    /// Held while a new root is published, changes are delivered and responses are sent, so whoever
-    /// holds this lock sees either all of those steps or none.
-    ///
-    /// Lock order: `subscribers` before `outbox`.
-    pub(crate) subscribers: Mutex<Subscribers>,
+    pub(crate) subscribers: Subscribers,
     pub(crate) outbox: Outbox,
     pub(crate) write_window: Mutex<WriteWindow>,
     /// A copy of [`WriteWindow::ns_per_cost`], which every write reads.
     pub(crate) apply_ns_per_cost: AtomicU64,
-    /// Notified when a delayed delivery becomes due earlier than all the others.
-    pub(crate) due_sooner: Notify,
     /// Notified when the published state has new permissions.
     pub(crate) permissions_changed: Notify,
     /// The blocks in the published state, for the connections that have to close on a new one.
@@ -159,27 +150,16 @@ impl Applier {
         pacer: Pacer,
         expiry: ExpiryQueue,
     ) -> Arc<Applier> {
+        let root = Arc::new(ArcSwap::from_pointee(Tree::new()));
         Arc::new(Applier {
             node,
             incarnation,
             clock: clock.clone(),
             journal,
-            root: ArcSwap::from_pointee(Tree::new()),
+            root: root.clone(),
             digests: RecentDigests::default(),
             replay: Replay::default(),
-            subscribers: Mutex::new(Subscribers {
-                hub: Hub::new(Zxid(0), bounds),
-                channels: ChannelTable::new(bounds),
-                drains: Drains::default(),
-                receipts: Default::default(),
-                pacer,
-                has_turnover: false,
-                events: Rate::default(),
-                clock_offset: ClockOffset::default(),
-                urgent: HashSet::new(),
-                curator_by_default: false,
-            }),
-            due_sooner: Notify::new(),
+            subscribers: Subscribers::new(root, clock.clone(), bounds, pacer),
             permissions_changed: Notify::new(),
             blocks: ordered_watch::channel(Blocks::default()).0,
             connections: AtomicU64::new(1),
@@ -187,7 +167,7 @@ impl Applier {
             outbox: Outbox::new(),
             write_window: Mutex::default(),
             apply_ns_per_cost: AtomicU64::new(0),
-            deadlines: SessionDeadlines::new(expiry, clock.clone()),
+            deadlines: SessionDeadlines::new(expiry, clock),
             progress: ordered_watch::channel(Progress::default()).0,
             counters: Counters::default(),
             state_limit: Mutex::new(StateLimit::NONE),
@@ -245,30 +225,8 @@ impl Applier {
         result.map_err(|_| Error::Stopping)
     }
 
-    /// Runs `f` with the subscribers locked. After releasing the lock, wakes the connections that
-    /// `f` queued something for.
-    pub(crate) fn with_subscribers<R>(&self, f: impl FnOnce(&mut Subscribers) -> R) -> R {
-        let (result, wakeups) = {
-            let mut subscribers = self.subscribers.lock();
-            (f(&mut subscribers), subscribers.channels.take_wakeups())
-        };
-
-        for waker in &wakeups {
-            waker.notify_one();
-        }
-        result
-    }
-
-    /// Publishes `tree` as the root after the entry at `index`, and then notifies subscribers of
-    /// `changes`.
-    fn publish(
-        &self,
-        subscribers: &mut Subscribers,
-        index: u64,
-        now_ms: u64,
-        tree: &Tree,
-        changes: Vec<AppliedTxn>,
-    ) {
+    /// Publishes `tree` as the root after the entry at `index`, and returns the previous root.
+    fn swap_root(&self, index: u64, tree: &Tree) -> Arc<Tree> {
         debug_assert!(
             self.root.load().zxid() <= tree.zxid(),
             "applying an entry never moves the published state backwards"
@@ -283,43 +241,12 @@ impl Applier {
         if before.last_permission_change() != tree.last_permission_change() {
             self.permissions_changed.notify_one();
         }
-
-        let previous_due_ms = subscribers.next_due_ms();
-        let mut may_change_view = before.mode() != tree.mode();
-        let indirect_events = subscribers.indirect_events(&before, tree, &changes);
-        for change in changes {
-            may_change_view |= changes_policy(&change.1, Kind::Curator);
-            subscribers.notify(now_ms, tree, change);
-        }
-        subscribers.notify_curator(&indirect_events, tree);
-        if may_change_view {
-            subscribers.notify_view_change(&before, tree);
-        }
-
-        // Deliver delayed notifications now if their path has had an urgent change.
-        let Subscribers { channels, urgent, .. } = subscribers;
-        channels.release_for_paths(urgent);
-        urgent.clear();
-
-        // Advance the hub to the tree's zxid even if the last transactions had no events.
-        subscribers.hub.publish(Change::new(tree.zxid(), Vec::new()), &Timing::default());
-
-        // Wake the task that delivers delayed notifications if the next one is now due earlier.
-        if let Some(due_ms) = subscribers.next_due_ms()
-            && previous_due_ms.is_none_or(|previous_ms| due_ms < previous_ms)
-        {
-            self.due_sooner.notify_one();
-        }
+        before
     }
 
     /// Delivers the `results` of this node's own transactions, each with its sequence number, and
     /// rewinds the outbox if the tree reported `gaps`.
-    fn respond(
-        &self,
-        subscribers: &mut Subscribers,
-        results: Vec<(u64, TxnResult)>,
-        gaps: Vec<u64>,
-    ) {
+    fn respond(&self, channels: &mut ChannelTable, results: Vec<(u64, TxnResult)>, gaps: Vec<u64>) {
         if results.is_empty() && gaps.is_empty() {
             return;
         }
@@ -335,13 +262,22 @@ impl Applier {
             }
             window.size(now_us / 1_000)
         };
-        self.outbox.on_applied(results, gaps, window, &mut subscribers.channels);
+        self.outbox.on_applied(results, gaps, window, channels);
+    }
+
+    /// Completes this node's own transactions that the snapshot `tree` already contains.
+    fn respond_from_snapshot(&self, channels: &mut ChannelTable, tree: &Tree) {
+        if let Some((incarnation, seq)) = tree.origin_last(self.node)
+            && incarnation == self.incarnation
+        {
+            let stored_result = |session, key: &str| {
+                let (zxid, result) = tree.stored_result(session, key)?;
+                Some(TxnResult { zxid, result: result.clone() })
+            };
+            self.outbox.on_snapshot(seq, stored_result, channels);
+        }
     }
 }
-
-/// A log entry that opens or closes this many sessions is part of a mass deployment. No port has a
-/// backlog when one begins, because providers stop over their established connections.
-const MASS_TURNOVER_SESSIONS: usize = 32;
 
 /// Returns the op and reply that may affect a session: the first pair of a multi, or else the
 /// transaction itself.
@@ -445,27 +381,13 @@ impl ApplySink for Applier {
             }
         }
 
-        // Publish, notify and respond under one lock and in this order, so that a client with a
-        // response can read its write and has received all earlier notifications.
-        self.with_subscribers(|subscribers| {
-            let now_ms = now.as_monotonic_ms();
-            if has_time {
-                subscribers.clock_offset.observe(now_ms, tree.cluster_ms());
-            }
-
-            let is_storm = now < self.storm_until.load();
-            subscribers.has_turnover = is_storm || !session_changes.is_empty();
-            self.publish(subscribers, index, now_ms, tree, changes);
-            if is_storm || session_changes.len() >= MASS_TURNOVER_SESSIONS {
-                subscribers.pacer.expect_lasting_load();
-            }
-
-            for (op, reply) in &session_changes {
-                subscribers.channels.on_session_change(op, reply);
-            }
-
-            self.respond(subscribers, results, gaps);
-        });
+        let is_storm = now < self.storm_until.load();
+        let session_changes = &session_changes;
+        self.subscribers.publish(
+            AppliedEntry { tree, changes, session_changes, now, has_time, is_storm },
+            || self.swap_root(index, tree),
+            |channels| self.respond(channels, results, gaps),
+        );
 
         // Wake waiting reads last, when the root that they will load is already published.
         self.set_progress(Some(index), tree.zxid());
@@ -485,26 +407,11 @@ impl ApplySink for Applier {
     fn restored(&self, index: Option<u64>, tree: &Tree) {
         self.journal.on_snapshot(self.root().zxid(), tree);
 
-        self.with_subscribers(|subscribers| {
-            self.root.store(Arc::new(tree.clone()));
-
-            // The changes that the snapshot skipped are unknown, so every subscriber starts over.
-            subscribers.hub.reset_all(tree.zxid());
-            subscribers.channels.disconnect_all(CloseReason::Skipped);
-            // A drain may have ended and started again in the meantime.
-            subscribers.drains = Drains::default();
-
-            // Complete this node's own transactions that the snapshot already contains.
-            if let Some((incarnation, seq)) = tree.origin_last(self.node)
-                && incarnation == self.incarnation
-            {
-                let stored_result = |session, key: &str| {
-                    let (zxid, result) = tree.stored_result(session, key)?;
-                    Some(TxnResult { zxid, result: result.clone() })
-                };
-                self.outbox.on_snapshot(seq, stored_result, &mut subscribers.channels);
-            }
-        });
+        self.subscribers.publish_snapshot(
+            tree.zxid(),
+            || self.root.store(Arc::new(tree.clone())),
+            |channels| self.respond_from_snapshot(channels, tree),
+        );
 
         self.deadlines.on_snapshot(tree, MonotonicTime::now(&self.clock));
         self.set_progress(index, tree.zxid());

@@ -4,16 +4,14 @@
 //! | file | task |
 //! |---|---|
 //! | `applier` | publishes the new state, and drives all other effects of an entry |
-//! | `deadlines` | when each session times out |
-//! | `outbox` | holds each transaction until this node has applied it |
+//! | `subscribers/` | all clients to notify of changes |
+//! | `outbox/` | holds each transaction until this node has applied it |
+//! | `deadlines/` | when each session times out |
 //! | `validity` | decides when a transaction is too late to be sent |
-//! | `subscribers` | all clients to notify of changes, and the services that the changes affect |
-//! | `channels`, `withheld` | connections of protocols that respond in request order |
-//! | `failing` | finds the entries of the Curator view that change because of other providers |
 //! | `replay` | skips needless roots while a starting node replays its log |
-//! | `spread` | delays events as policies require |
-//! | `drains` | tracks which clients must be notified of each drain |
-//! | `receipts` | the streams whose clients confirm when a change is in effect |
+//!
+//! Each of the three folders owns its state and the lock on it. Both are private, so the rest of
+//! the node can only call the methods of `Subscribers`, `Outbox` and `SessionDeadlines`.
 
 pub(super) mod applier;
 mod deadlines;

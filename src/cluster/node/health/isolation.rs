@@ -185,10 +185,7 @@ pub(crate) async fn run(node: Node) {
         }
 
         if is_isolated {
-            let applier = &node.inner.applier;
-            applier.with_subscribers(|subscribers| {
-                subscribers.channels.disconnect_all(CloseReason::Leaderless)
-            });
+            node.inner.applier.subscribers.disconnect_channels(CloseReason::Leaderless);
         }
     }
 }

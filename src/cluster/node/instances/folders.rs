@@ -8,12 +8,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use roost_core::limits::{FOLDER_TXNS_PER_SCAN_MAX, FOLDERS_PER_TXN_MAX};
-use roost_core::tree::{FolderOwner, Tree};
 use roost_core::types::{Feature, NodeId, Op, ZnodePath};
-use roost_core::watch::{Filter, ServiceName, WatchKind, Watched};
 
 use crate::blocking;
-use crate::node::apply::subscribers::Subscribers;
 use crate::node::writing::propose::{Concern, Proposer, confirmed_term};
 use crate::node::{Node, NodeInstances};
 use crate::peer::CallKind;
@@ -109,35 +106,8 @@ impl NodeInstances<'_> {
 
     /// Returns those of the services and namespaces at `roots` that have a subscriber on this node.
     pub(crate) fn locally_watched_folders(self, roots: &[ZnodePath]) -> Vec<ZnodePath> {
-        let tree = self.node.local();
-        let subscribers = self.node.inner.applier.subscribers.lock();
-        roots.iter().filter(|root| is_watched(&subscribers, &tree, root)).cloned().collect()
+        self.node.inner.applier.subscribers.watched_folders(&self.node.local(), roots)
     }
-}
-
-/// Returns whether a client subscribes to the service or the namespace at `root`, or watches one of
-/// its folders.
-///
-/// A subscription to all services, such as Envoy's, keeps their namespace but none of the services.
-fn is_watched(subscribers: &Subscribers, tree: &Tree, root: &ZnodePath) -> bool {
-    let Some(owner) = FolderOwner::from_path(root) else { return false };
-
-    let mut targets = Vec::new();
-    if let FolderOwner::Namespace(name) = owner {
-        targets.extend([Watched::Services(name.into()), Watched::Names(name.into())]);
-    } else if let Some(list) = tree.layouts().list_at(root.as_str()) {
-        targets.push(Watched::Service(ServiceName::new(list.namespace, &list.service)));
-    }
-
-    let subfolders = owner.subfolders().iter().filter_map(|name| root.child(name).ok());
-    for path in subfolders.chain([root.clone()]) {
-        if subscribers.channels.watches.is_watched(path.as_str()) {
-            return true;
-        }
-        targets
-            .extend(WatchKind::ALL.map(|kind| Watched::from(Filter { path: path.clone(), kind })));
-    }
-    targets.iter().any(|target| subscribers.hub.is_watched(target))
 }
 
 #[cfg(test)]
@@ -146,8 +116,9 @@ mod tests {
 
     use tokio::time::sleep;
 
+    use roost_core::tree::Tree;
     use roost_core::types::SessionId;
-    use roost_core::watch::WatchMode;
+    use roost_core::watch::{Filter, ServiceName, WatchKind, WatchMode, Watched};
 
     use super::*;
     use crate::node::Inbox;

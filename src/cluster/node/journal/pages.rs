@@ -158,10 +158,8 @@ pub(super) fn newest_gap(applier: &Applier, history: History, before: u64) -> Op
     }
 
     // The hub can only be extended without a gap.
-    let subscribers = applier.subscribers.lock();
-    let ring = subscribers.hub.ring();
-    let gap = 1..ring.floor().0 + 1;
-    (!ring.is_full() && !gap.is_empty() && gap.end <= before).then_some(gap)
+    let gap = 1..applier.subscribers.missing_upto()?.0 + 1;
+    (!gap.is_empty() && gap.end <= before).then_some(gap)
 }
 
 /// Returns the newest page of `history` within `span`, which this node must have applied. Returns
@@ -196,22 +194,17 @@ pub(super) fn read(
 }
 
 fn read_changes(applier: &Applier, mut span: TxnSpan, bytes_max: usize) -> Option<HistoryPage> {
-    // The root is published under this lock, so it matches the changes.
-    let subscribers = applier.subscribers.lock();
-    let ring = subscribers.hub.ring();
-    let permission_change =
-        applier.root().last_permission_change().max(ring.restored_permission_change());
-
     // The hub does not know the time of a change.
     let position = |zxid: Zxid| TxnPosition { zxid: zxid.0, at_ms: 0 };
-    let floor = ring.oversized().map_or(ring.floor(), |change| change.zxid());
-    let after = floor.max(Zxid(span.since.zxid.saturating_sub(1)));
-    span.since = position(after.next());
 
-    let newest_first = ring.since(after)?.rev().skip_while(|change| change.zxid().0 >= span.until);
-    let newest_first = newest_first
-        .map(|change| (position(change.zxid()), change.bytes(), TxnEvents::Shared(change.clone())));
-    let page = RecordPage::collect(span, None, newest_first, bytes_max);
+    let zxids = span.since.zxid..span.until;
+    let (page, permission_change) = applier.subscribers.history_page(zxids, |first, changes| {
+        span.since = position(first);
+        let newest_first = changes.map(|change| {
+            (position(change.zxid()), change.bytes(), TxnEvents::Shared(change.clone()))
+        });
+        RecordPage::collect(span, None, newest_first, bytes_max)
+    })?;
 
     Some(HistoryPage::Changes(page, permission_change))
 }
@@ -235,7 +228,7 @@ pub(super) fn merge(applier: &Applier, page: HistoryPage) -> Vec<KindedLine> {
                 annotate_with_services(root.layouts(), Zxid(at.zxid), events.into_vec())
             });
             let changes = changes.collect();
-            applier.subscribers.lock().hub.prepend(span, changes, permission_change);
+            applier.subscribers.add_older_changes(span, changes, permission_change);
         }
         HistoryPage::Services(page) => records().history.merge(page),
         HistoryPage::Totals(page) => records().totals.merge(page, root.zxid().0),

@@ -133,7 +133,7 @@ impl Membership {
         let mut previous_leader = None;
         let mut leaderless_since_us = None;
         let sync_curator_default =
-            || applier.subscribers.lock().curator_by_default = self.shows_to_curator();
+            || applier.subscribers.set_curator_default(self.shows_to_curator());
         sync_curator_default();
 
         while leadership.changed().await.is_ok() {

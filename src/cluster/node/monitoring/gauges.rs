@@ -7,6 +7,7 @@ use roost_core::types::{Silence, Zxid};
 use roost_net::log_queue;
 
 use crate::node::apply::applier::{Applier, OperationStats};
+use crate::node::apply::subscribers::audience::SubscriberMetrics;
 use crate::node::apply::subscribers::spread;
 use crate::node::{Gauge, Inner, NodeMonitoring};
 use crate::storage::StorageStats;
@@ -90,14 +91,14 @@ impl NodeMonitoring<'_> {
         let leader = self.node.cluster().reachable_leader();
         let now_ms = applier.clock.now_ms();
 
-        let (watches, (channels, notices, delayed_channels), window_ms, events_per_s) = {
-            let mut subscribers = applier.subscribers.lock();
-
-            // Recording zero events just reads the current values.
-            let window_ms = subscribers.pacer.record(now_ms, 0);
-            let events_per_s = subscribers.events.record(now_ms, 0);
-            (subscribers.hub.counters(), subscribers.channels.counts(), window_ms, events_per_s)
-        };
+        let SubscriberMetrics {
+            streams: watches,
+            channels,
+            notices,
+            delayed_channels,
+            window_ms,
+            events_per_s,
+        } = applier.subscribers.metrics(now_ms);
 
         let audit_lines = applier.journal.line_counts();
         let exceeded = tree.quotas().filter(|(_, quota)| quota.is_exceeded());

@@ -7,23 +7,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use roost_core::identity::{ClientId, client_address};
-use roost_core::limits::WATCHES_REMOVED_AT_ONCE;
 use roost_core::registry::OWN_DIRECTORIES;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Error, EventType, Op, Owner, SessionId, Txn, ZnodePath};
-use roost_core::watch::{WatchMode, WatcherId, Watches, WatchesFull};
+use roost_core::watch::{WatchMode, WatcherId};
 
-use crate::fair_limit::{ClientNetwork, Permit};
+use crate::fair_limit::ClientNetwork;
 use crate::node::Node;
 use crate::node::access::admission::reach_of_watch;
 use crate::node::access::permit::may_subscribe;
 use crate::node::apply::outbox::{QUEUE_FULL, Waiter};
-use crate::node::apply::subscribers::Subscribers;
 use crate::node::apply::subscribers::channels::{self, Inbox};
+use crate::node::apply::subscribers::connections::{ChannelWatches, WatchPermits};
 use crate::node::apply::validity::{ChannelEnd, Validity};
 use crate::node::fairness::flows::Flow;
 use crate::node::fairness::usage::{ClientUsage, describe_write};
@@ -48,40 +46,7 @@ pub struct Channel {
     /// Known once a session is bound, because the cluster's id can no longer change then. Looking
     /// it up takes a lock that all connections share.
     curator_by_default: Option<bool>,
-    /// The memory reserved for the paths that the channel watches.
-    watch_memory: Mutex<Permit>,
-    watch_count: Mutex<Permit>,
-}
-
-/// Access to a channel's watches while it is being polled.
-pub struct ChannelWatches<'a> {
-    watches: &'a mut Watches,
-    id: WatcherId,
-    /// The channel's part of the memory for watches.
-    memory: &'a mut Permit,
-}
-
-impl ChannelWatches<'_> {
-    /// Sets a watch. Fails if the node or the client's address has reached its limit.
-    pub fn add(&mut self, path: &ZnodePath, mode: WatchMode) -> Result<(), WatchesFull> {
-        // One poll can set thousands of watches. If they were charged only afterwards, each leaking
-        // client would take that many from the reserve of the others.
-        self.memory.set(self.watches.path_bytes(self.id));
-        if !self.memory.has_capacity() && !self.has(path.as_str(), mode) {
-            return Err(WatchesFull);
-        }
-        self.watches.add(self.id, path, mode)
-    }
-
-    /// Removes a watch. Returns whether it existed.
-    pub fn remove(&mut self, path: &str, mode: WatchMode) -> bool {
-        self.watches.remove(self.id, path, mode)
-    }
-
-    /// Returns whether the watch is set.
-    pub fn has(&self, path: &str, mode: WatchMode) -> bool {
-        self.watches.has(self.id, path, mode)
-    }
+    watch_permits: WatchPermits,
 }
 
 impl Node {
@@ -94,10 +59,14 @@ impl Node {
 
         let waker = Arc::new(Notify::new());
         let shared: Arc<[AclId]> = authority.clone().into();
-        let id = applier.subscribers.lock().channels.open(owner, shared, waker.clone())?;
+        let id = applier.subscribers.open_channel(owner, shared, waker.clone())?;
 
         let network = ClientNetwork::parse_lossy(client_address(&authority));
-        let watched = Mutex::new(self.inner.watching.watched.empty_permit(network));
+        let budget = &self.inner.watching;
+        let watch_permits = WatchPermits::new(
+            budget.watched.empty_permit(network),
+            budget.watch_counts.empty_permit(network),
+        );
         let node = self.clone();
         let session = SessionId::NONE;
         Ok(Channel {
@@ -112,8 +81,7 @@ impl Node {
             authority,
             waker,
             curator_by_default: None,
-            watch_memory: watched,
-            watch_count: Mutex::new(self.inner.watching.watch_counts.empty_permit(network)),
+            watch_permits,
         })
     }
 }
@@ -154,14 +122,7 @@ impl Channel {
         self.flow = flow_of(&self.authority);
 
         let shared: Arc<[AclId]> = self.authority.clone().into();
-        let applier = &self.node.inner.applier;
-        applier.with_subscribers(|subscribers| {
-            let root = applier.root();
-            subscribers.channels.set_authority(self.id, shared);
-            // No reconnect is needed: the client itself retries the requests that were rejected
-            // before it authenticated.
-            subscribers.channels.readmit(self.id, root.zxid(), root.access());
-        });
+        self.node.inner.applier.subscribers.set_channel_authority(self.id, shared);
     }
 
     /// Binds `session` to this channel. If the session has ended or moved in the meantime, the next
@@ -170,10 +131,7 @@ impl Channel {
         self.session = session;
         self.curator_by_default = Some(self.curator_by_default());
 
-        let applier = &self.node.inner.applier;
-        applier.with_subscribers(|subscribers| {
-            subscribers.channels.bind(self.id, session, &applier.root())
-        });
+        self.node.inner.applier.subscribers.bind_channel(self.id, session);
     }
 
     /// Returns the deletions that must precede `ops`, for znodes that the client cannot see: the
@@ -327,14 +285,10 @@ impl Channel {
         let access = self.node.access();
         let permitted = access.permit_subscription(self.session, &self.authority, path, reach);
         if let Err(err) = permitted {
-            let applier = &self.node.inner.applier;
-            let mut subscribers = applier.subscribers.lock();
-            // Check again under the lock. If the permission was granted in the meantime, nothing
-            // would ever revisit the withheld watch.
-            if !may_subscribe(applier.root().access(), &self.authority, path, reach) {
-                if let Ok(path) = ZnodePath::parse(path) {
-                    subscribers.channels.withhold(self.id, &path, missed);
-                }
+            let is_permitted =
+                |root: &Tree| may_subscribe(root.access(), &self.authority, path, reach);
+            let subscribers = &self.node.inner.applier.subscribers;
+            if subscribers.withhold_watch(self.id, path, missed, is_permitted) {
                 return Err(err);
             }
         }
@@ -363,24 +317,8 @@ impl Channel {
         wants_notices: bool,
         f: impl FnOnce(&Arc<Tree>, &Inbox, ChannelWatches<'_>) -> (R, bool),
     ) -> (R, bool) {
-        let applier = &self.node.inner.applier;
-        let mut subscribers = applier.subscribers.lock();
-        let root = applier.root();
-        let Subscribers { channels, clock_offset: ahead, .. } = &mut *subscribers;
-        channels.poll(self.id, inbox);
-
-        let mut watched = self.watch_memory.lock();
-        let (result, reveals_state) = f(
-            &root,
-            inbox,
-            ChannelWatches { watches: &mut channels.watches, id: self.id, memory: &mut watched },
-        );
-        watched.set(channels.watches.path_bytes(self.id));
-        self.watch_count.lock().set(channels.watches.len_of(self.id));
-
-        let now = || ahead.moment(applier.clock.now_ms());
-        let has_all = wants_notices && channels.take_notices(self.id, reveals_state, now, inbox);
-        (result, has_all)
+        let subscribers = &self.node.inner.applier.subscribers;
+        subscribers.poll_channel(self.id, &self.watch_permits, inbox, wants_notices, f)
     }
 }
 
@@ -388,26 +326,14 @@ impl Channel {
 impl Channel {
     /// Tells the connection to close, as applying an entry can.
     pub fn disconnect(&self, reason: channels::CloseReason) {
-        self.node.inner.applier.subscribers.lock().channels.disconnect(self.id, reason);
+        self.node.inner.applier.subscribers.disconnect_channel(self.id, reason);
     }
 }
 
 impl Drop for Channel {
     fn drop(&mut self) {
         self.end.get_or_init(|| self.last_write_at);
-
-        let applier = &self.node.inner.applier;
-        applier.subscribers.lock().channels.close(self.id);
-
-        // Remove the watches in batches, so that the lock is not held for a million of them at
-        // once.
-        while !applier
-            .subscribers
-            .lock()
-            .channels
-            .watches
-            .unregister(self.id, WATCHES_REMOVED_AT_ONCE)
-        {}
+        self.node.inner.applier.subscribers.close_channel(self.id);
     }
 }
 

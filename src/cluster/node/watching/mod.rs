@@ -1,4 +1,5 @@
-//! The ways in which clients subscribe to changes.
+//! The ways in which clients subscribe to changes. They all go through
+//! [`Subscribers`](super::apply::subscribers::Subscribers), which delivers the changes.
 //!
 //! | file | task |
 //! |---|---|
@@ -42,7 +43,7 @@ async fn evict_oversized(node: Node) {
     loop {
         tokio::time::sleep(Duration::from_millis(RING_OVERSIZED_MS_MAX / 2)).await;
 
-        let evicted = node.inner.applier.subscribers.lock().hub.evict_oversized(node.now_ms());
+        let evicted = node.inner.applier.subscribers.evict_oversized();
         if let Some(change) = evicted {
             blocking::in_place(|| drop(change));
         }
@@ -55,23 +56,11 @@ async fn announce_permissions(node: Node) {
     let applier = &node.inner.applier;
     loop {
         applier.permissions_changed.notified().await;
-        applier.subscribers.lock().hub.interrupt_all();
+        applier.subscribers.interrupt_streams();
         tokio::time::sleep(PERMISSION_ANNOUNCEMENT_PAUSE).await;
     }
 }
 
-/// Wakes clients with delayed notifications as soon as their delay has elapsed.
 async fn release_delayed(node: Node) {
-    let applier = &node.inner.applier;
-    loop {
-        let now_ms = node.now_ms();
-        let next_due_ms = applier.with_subscribers(|subscribers| {
-            subscribers.release_until(now_ms, now_ms);
-            subscribers.next_due_ms()
-        });
-
-        let wait = next_due_ms
-            .map_or(Duration::MAX, |due_ms| Duration::from_millis(due_ms.saturating_sub(now_ms)));
-        drop(tokio::time::timeout(wait, applier.due_sooner.notified()).await);
-    }
+    node.inner.applier.subscribers.release_delayed().await;
 }

@@ -1,5 +1,5 @@
-//! Delivers the [receipts](crate::node::apply::subscribers::receipts) of subscribers to the nodes that wait for
-//! them.
+//! Delivers the [receipts](crate::node::apply::subscribers::receipts) of subscribers to the nodes
+//! that wait for them.
 
 use std::time::Duration;
 
@@ -33,8 +33,6 @@ impl NodeWatching<'_> {
 
     /// Records a receipt on this node. Returns whether the client's stream is here.
     pub(crate) fn record_local_receipt(self, id: u64, zxid: Zxid) -> bool {
-        let mut subscribers = self.node.inner.applier.subscribers.lock();
-        subscribers.drains.on_receipt(id, zxid);
-        subscribers.receipts.record(id, zxid)
+        self.node.inner.applier.subscribers.record_receipt(id, zxid)
     }
 }

@@ -4,10 +4,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use roost_core::limits::DELTA_CHANGES_MAX;
 use roost_core::tree::Replay;
 use roost_core::types::{AclId, Code, Event, EventKind, KeyTxn, KeyTxnReply, ZnodePath, Zxid};
-use roost_core::watch::{Change, Ring, ServiceName};
+use roost_core::watch::{Change, ServiceName};
 
 use crate::node::NodeWatching;
 use crate::node::apply::applier::Progress;
@@ -33,8 +32,7 @@ impl NodeWatching<'_> {
         since: Zxid,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Option<Vec<RecentChange>> {
-        let select = |ring: &Ring| ring.since(since).into_iter().flatten().cloned().collect();
-        self.selected_events(since, select, is_wanted)
+        self.selected_events(None, since, is_wanted)
     }
 
     /// Like [`Self::events_since`], but examines only the transactions that may affect `services`.
@@ -44,7 +42,7 @@ impl NodeWatching<'_> {
         since: Zxid,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Option<Vec<RecentChange>> {
-        self.selected_events(since, |ring| ring.affecting(services, since), is_wanted)
+        self.selected_events(Some(services), since, is_wanted)
     }
 
     /// Returns the transactions after `after` and up to `upto` that may affect `services`, oldest
@@ -55,30 +53,18 @@ impl NodeWatching<'_> {
         after: Zxid,
         upto: Zxid,
     ) -> Option<Vec<Arc<Change>>> {
-        let mut changes = {
-            let subscribers = self.node.inner.applier.subscribers.lock();
-            let ring = subscribers.hub.ring();
-            (after >= ring.floor()).then(|| ring.affecting(services, after))?
-        };
+        let mut changes = self.node.inner.applier.subscribers.service_changes(services, after)?;
         changes.retain(|change| change.zxid() <= upto);
         Some(changes)
     }
 
     fn selected_events(
         self,
+        services: Option<&[ServiceName]>,
         since: Zxid,
-        select: impl FnOnce(&Ring) -> Vec<Arc<Change>>,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Option<Vec<RecentChange>> {
-        let changes = {
-            let subscribers = self.node.inner.applier.subscribers.lock();
-            let ring = subscribers.hub.ring();
-            let is_too_old = ring.since(since)?.nth(DELTA_CHANGES_MAX).is_some();
-            if is_too_old || since < ring.restored_permission_change() {
-                return None;
-            }
-            select(ring)
-        };
+        let changes = self.node.inner.applier.subscribers.changes_for_delta(services, since)?;
 
         let mut events = Vec::new();
         for change in &changes {
@@ -95,13 +81,7 @@ impl NodeWatching<'_> {
     /// Returns the retained transactions after `after` and up to `upto`, oldest first, together
     /// with the zxid after which they are complete. That is `after` unless some were evicted.
     pub fn retained_changes(self, after: Zxid, upto: Zxid) -> (Zxid, Vec<Arc<Change>>) {
-        let subscribers = self.node.inner.applier.subscribers.lock();
-        let ring = subscribers.hub.ring();
-        let start = after.max(ring.floor());
-
-        let changes = ring.since(start).into_iter().flatten();
-        let changes = changes.take_while(|change| change.zxid() <= upto).cloned().collect();
-        (start.min(upto), changes)
+        self.node.inner.applier.subscribers.changes_between(after, upto)
     }
 
     /// Evaluates a read-only etcd transaction as of the zxid `at`, which this node must have
@@ -113,13 +93,7 @@ impl NodeWatching<'_> {
         txn: &KeyTxn,
         authority: &[AclId],
     ) -> Option<Result<KeyTxnReply, Code>> {
-        let applier = &self.node.inner.applier;
-        let (tree, changes) = {
-            // The root is published under this lock, so it matches the changes.
-            let subscribers = applier.subscribers.lock();
-            let changes: Vec<Arc<Change>> = subscribers.hub.ring().since(at)?.cloned().collect();
-            (applier.root(), changes)
-        };
+        let (tree, changes) = self.node.inner.applier.subscribers.root_with_changes(at)?;
 
         // A key's first later event holds the value that it had at `at`.
         let mut seen = HashSet::new();

@@ -1,5 +1,4 @@
-//! The applier's side of the node's channels: the responses and watch notifications that are queued
-//! for each connection.
+//! The responses and watch notifications that are queued for each channel.
 //!
 //! All of this is protected by the lock under which the applier publishes a new root. A connection
 //! that polls under that lock sees a root together with every notification and response up to it.
@@ -50,7 +49,7 @@ pub enum CloseReason {
 }
 
 #[derive(Default)]
-pub(crate) struct ChannelState {
+struct ChannelState {
     session: SessionId,
     /// Determines the channel's wave when a policy spreads events over time.
     turn: u64,
@@ -88,9 +87,10 @@ enum FireScope {
     ListOf(Recipients),
 }
 
-/// All channels of a node, and their watches.
+/// All channels of a node, and their watches. Other modules can only
+/// [queue a response](ChannelTable::push_response).
 pub(crate) struct ChannelTable {
-    pub(crate) watches: Watches,
+    pub(super) watches: Watches,
     channels: BTreeMap<WatcherId, ChannelState>,
     by_session: HashMap<SessionId, WatcherId>,
     /// The number of queued notifications across all channels.
@@ -114,7 +114,7 @@ impl ChannelTable {
     }
 
     /// Opens a channel that is woken through `waker`. Fails with `Busy` if the table is full.
-    pub(crate) fn open(
+    pub(super) fn open(
         &mut self,
         owner: Owner,
         authority: Arc<[AclId]>,
@@ -133,7 +133,7 @@ impl ChannelTable {
     }
 
     /// Removes a channel. The caller removes its watches separately.
-    pub(crate) fn close(&mut self, id: WatcherId) {
+    pub(super) fn close(&mut self, id: WatcherId) {
         let Some(mut channel) = self.channels.remove(&id) else { return };
         self.delays.release(id, &mut channel.delay);
         self.notice_count -= channel.notices.len();
@@ -149,7 +149,7 @@ impl ChannelTable {
 
     /// Binds `session` to a channel. The channel is closed immediately if the session no longer
     /// exists or has moved.
-    pub(crate) fn bind(&mut self, id: WatcherId, session: SessionId, tree: &Tree) {
+    pub(super) fn bind(&mut self, id: WatcherId, session: SessionId, tree: &Tree) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         channel.session = session;
         channel.turn = turn_of(&session.0.to_le_bytes());
@@ -169,7 +169,7 @@ impl ChannelTable {
         }
     }
 
-    pub(crate) fn set_authority(&mut self, id: WatcherId, authority: Arc<[AclId]>) {
+    pub(super) fn set_authority(&mut self, id: WatcherId, authority: Arc<[AclId]>) {
         if let Some(channel) = self.channels.get_mut(&id) {
             channel.authority = authority;
         }
@@ -177,7 +177,7 @@ impl ChannelTable {
 
     /// Moves the channel's responses and close reason into `inbox`, and allows the channel to be
     /// woken again.
-    pub(crate) fn poll(&mut self, id: WatcherId, inbox: &mut Inbox) {
+    pub(super) fn poll(&mut self, id: WatcherId, inbox: &mut Inbox) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         channel.is_woken = false;
         inbox.ended = channel.close_reason;
@@ -187,7 +187,7 @@ impl ChannelTable {
     /// Moves the channel's notifications into `inbox`. Delayed ones stay queued unless
     /// `reveals_state` is set or the channel is closing. Returns whether `inbox` received all of
     /// them.
-    pub(crate) fn take_notices(
+    pub(super) fn take_notices(
         &mut self,
         id: WatcherId,
         reveals_state: bool,
@@ -218,7 +218,7 @@ impl ChannelTable {
     /// Fires the watches for one applied transaction, and wakes or delays the affected channels.
     /// Clients are only notified of changes that they may read. `client_event` maps an event to the
     /// way that clients see it. Returns the number of notifications queued.
-    pub(crate) fn fire(
+    pub(super) fn fire(
         &mut self,
         zxid: Zxid,
         events: &[Event],
@@ -343,7 +343,7 @@ impl ChannelTable {
 
     /// Records that a client may not watch `path`. If `kind` is given, the client may have missed a
     /// change of that kind.
-    pub(crate) fn withhold(&mut self, id: WatcherId, path: &ZnodePath, kind: Option<EventType>) {
+    pub(super) fn withhold(&mut self, id: WatcherId, path: &ZnodePath, kind: Option<EventType>) {
         if let Some(channel) = self.channels.get_mut(&id) {
             channel.withheld.get_or_insert_default().record(path, kind);
         }
@@ -351,7 +351,7 @@ impl ChannelTable {
 
     /// Delivers the withheld notifications that clients may see now that a transaction has changed
     /// the permissions. Cost: O(channels + withheld notifications).
-    pub(crate) fn readmit_all(&mut self, zxid: Zxid, access: &Access) {
+    pub(super) fn readmit_all(&mut self, zxid: Zxid, access: &Access) {
         let ids: Vec<WatcherId> = self.channels.keys().copied().collect();
         for id in ids {
             if self.readmit(id, zxid, access) {
@@ -362,7 +362,7 @@ impl ChannelTable {
 
     /// Delivers the withheld notifications that one client may see now. Returns whether the client
     /// must set its rejected watches again.
-    pub(crate) fn readmit(&mut self, id: WatcherId, zxid: Zxid, access: &Access) -> bool {
+    pub(super) fn readmit(&mut self, id: WatcherId, zxid: Zxid, access: &Access) -> bool {
         let Some(channel) = self.channels.get_mut(&id) else { return false };
         let Some(withheld) = &mut channel.withheld else { return false };
         let (notices, must_reconnect) =
@@ -379,7 +379,7 @@ impl ChannelTable {
     }
 
     /// Wakes the channels whose delay ends at or before `until_ms`.
-    pub(crate) fn release_until(&mut self, until_ms: u64) {
+    pub(super) fn release_until(&mut self, until_ms: u64) {
         for id in self.delays.due(until_ms) {
             let Some(channel) = self.channels.get_mut(&id) else { continue };
             self.delays.release(id, &mut channel.delay);
@@ -389,7 +389,7 @@ impl ChannelTable {
 
     /// Wakes the delayed channels that have a notification for one of `paths`. Cost: O(delayed
     /// notifications), or O(1) if `paths` is empty.
-    pub(crate) fn release_for_paths(&mut self, paths: &HashSet<ZnodePath>) {
+    pub(super) fn release_for_paths(&mut self, paths: &HashSet<ZnodePath>) {
         if paths.is_empty() {
             return;
         }
@@ -405,14 +405,14 @@ impl ChannelTable {
 
     /// Returns when [`ChannelTable::release_until`] next has a channel to wake, or `None` if no
     /// channel is delayed.
-    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
         self.delays.next_ms()
     }
 
     /// Returns the channels that have a relevant notification queued: either one from the
     /// transaction `zxid` whose path satisfies `matches_new`, or an earlier one whose path
     /// satisfies `matches_earlier`. Cost: O(channels + queued notifications).
-    pub(crate) fn channels_with_notices(
+    pub(super) fn channels_with_notices(
         &self,
         zxid: Zxid,
         matches_new: impl Fn(&ZnodePath) -> bool,
@@ -432,14 +432,14 @@ impl ChannelTable {
 
     /// Returns whether a channel has taken all of its notifications up to `zxid`, or `None` if it
     /// is closed or closing.
-    pub(crate) fn has_taken(&self, id: WatcherId, zxid: Zxid) -> Option<bool> {
+    pub(super) fn has_taken(&self, id: WatcherId, zxid: Zxid) -> Option<bool> {
         let channel = self.channels.get(&id).filter(|channel| channel.close_reason.is_none())?;
         Some(channel.notices.front().is_none_or(|notice| notice.zxid > zxid))
     }
 
     /// Returns the sessions that would be notified of a change (see [`Watches::following`]), each
     /// with the zxid of its oldest queued notification.
-    pub(crate) fn watching_sessions(
+    pub(super) fn watching_sessions(
         &self,
         path: &str,
         mode: WatchMode,
@@ -452,7 +452,7 @@ impl ChannelTable {
     }
 
     /// Closes the channel of a session that `op` has closed or moved to another connection.
-    pub(crate) fn on_session_change(&mut self, op: &Op, reply: &Reply) {
+    pub(super) fn on_session_change(&mut self, op: &Op, reply: &Reply) {
         let (session, owner) = match (op, reply) {
             (Op::AttachSession { session, owner, .. }, Reply::Session { .. }) => {
                 (*session, Some(*owner))
@@ -474,7 +474,7 @@ impl ChannelTable {
         }
     }
 
-    pub(crate) fn disconnect_all(&mut self, reason: CloseReason) {
+    pub(super) fn disconnect_all(&mut self, reason: CloseReason) {
         let ids: Vec<WatcherId> = self.channels.keys().copied().collect();
         for id in ids {
             self.disconnect(id, reason);
@@ -482,7 +482,7 @@ impl ChannelTable {
     }
 
     /// Tells a channel's connection to close. If it was told before, the first reason is kept.
-    pub(crate) fn disconnect(&mut self, id: WatcherId, reason: CloseReason) {
+    pub(super) fn disconnect(&mut self, id: WatcherId, reason: CloseReason) {
         if let Some(channel) = self.channels.get_mut(&id) {
             channel.close_reason.get_or_insert(reason);
             self.delays.release(id, &mut channel.delay);
@@ -491,22 +491,22 @@ impl ChannelTable {
     }
 
     /// Returns the connections that the caller must wake after releasing the lock.
-    pub(crate) fn take_wakeups(&mut self) -> Vec<Arc<Notify>> {
+    pub(super) fn take_wakeups(&mut self) -> Vec<Arc<Notify>> {
         std::mem::take(&mut self.pending_wakeups)
     }
 
-    pub(crate) fn sessions(&self) -> impl Iterator<Item = (WatcherId, SessionId)> {
+    pub(super) fn sessions(&self) -> impl Iterator<Item = (WatcherId, SessionId)> {
         let bound = self.channels.iter().filter(|(_, channel)| !channel.session.is_none());
         bound.map(|(id, channel)| (*id, channel.session))
     }
 
-    pub(crate) fn clients(&self) -> impl Iterator<Item = (SessionId, Arc<[AclId]>)> {
+    pub(super) fn clients(&self) -> impl Iterator<Item = (SessionId, Arc<[AclId]>)> {
         let bound = self.channels.values().filter(|channel| !channel.session.is_none());
         bound.map(|channel| (channel.session, channel.authority.clone()))
     }
 
     /// Returns the number of channels, of queued notifications, and of delayed channels.
-    pub(crate) fn counts(&self) -> (usize, usize, usize) {
+    pub(super) fn counts(&self) -> (usize, usize, usize) {
         (self.channels.len(), self.notice_count, self.delays.count())
     }
 }

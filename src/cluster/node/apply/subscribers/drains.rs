@@ -42,7 +42,7 @@ struct PendingConsumers {
 
 /// The drains that this node tracks. Protected by the subscriber lock.
 #[derive(Default)]
-pub(crate) struct Drains {
+pub(super) struct Drains {
     /// The drains, numbered in the order in which they started.
     waiting: BTreeMap<u64, PendingConsumers>,
     /// The keys of `waiting`, by the path and creation zxid of the drained instance.
@@ -57,7 +57,7 @@ impl Drains {
     ///
     /// Call this after the channels have received their notifications, but before the change is
     /// published to `hub`. Cost without a drain: O(events).
-    pub(crate) fn track(
+    pub(super) fn track(
         &mut self,
         change: &Change,
         tree: &Tree,
@@ -169,7 +169,7 @@ impl Drains {
 
     /// Makes the drains that started at `zxid` wait for the receipts of the streams that send them,
     /// instead of for the delivery.
-    pub(crate) fn await_receipts(&mut self, zxid: Zxid, receipts: &Receipts) {
+    pub(super) fn await_receipts(&mut self, zxid: Zxid, receipts: &Receipts) {
         for waiting in self.waiting.values_mut().rev().take_while(|it| it.zxid == zxid) {
             waiting.receipts.extend(waiting.streams.iter().filter_map(|id| receipts.id(*id)));
             waiting.streams.retain(|id| receipts.id(*id).is_none());
@@ -178,7 +178,7 @@ impl Drains {
 
     /// Makes the drains in `lists` that started after `since` wait for a receipt with `id`. Its
     /// client has just connected, and may have been away when they started. Cost: O(drains).
-    pub(crate) fn await_late_receipt(&mut self, id: u64, since: Zxid, lists: &HashSet<&str>) {
+    pub(super) fn await_late_receipt(&mut self, id: u64, since: Zxid, lists: &HashSet<&str>) {
         for waiting in self.waiting.values_mut().rev().take_while(|it| it.zxid > since) {
             let (path, _) = &waiting.instance;
             let is_subscribed = path.parent_str().is_some_and(|list| lists.contains(list));
@@ -189,7 +189,7 @@ impl Drains {
     }
 
     /// Handles a receipt with `id` for the changes up to `zxid`. Cost: O(drains).
-    pub(crate) fn on_receipt(&mut self, id: u64, zxid: Zxid) {
+    pub(super) fn on_receipt(&mut self, id: u64, zxid: Zxid) {
         for waiting in self.waiting.values_mut() {
             if waiting.zxid <= zxid && waiting.receipts.remove(&id) {
                 waiting.notified += 1;
@@ -200,7 +200,7 @@ impl Drains {
     /// Handles the departure of a subscriber that subscribed at `joined` and has received
     /// everything up to `upto`. It counts as notified of the drains in that range, which matters
     /// for polling clients. Cost: O(drains since `joined`).
-    pub(crate) fn on_unsubscribe(&mut self, id: SubscriberId, joined: Zxid, upto: Zxid) {
+    pub(super) fn on_unsubscribe(&mut self, id: SubscriberId, joined: Zxid, upto: Zxid) {
         for waiting in self.waiting.values_mut().rev().take_while(|it| it.zxid > joined) {
             let was_notified = waiting.zxid <= upto && waiting.streams.remove(&id);
             waiting.notified += u64::from(was_notified);
@@ -209,7 +209,7 @@ impl Drains {
 
     /// Returns how many consumers have been notified of a drain and how many have not, or `None` if
     /// this node is not tracking it.
-    pub(crate) fn progress(
+    pub(super) fn progress(
         &mut self,
         path: &ZnodePath,
         czxid: Zxid,
@@ -235,7 +235,7 @@ impl Drains {
 }
 
 /// Returns whether `path` is one of roost's system znodes.
-pub(crate) fn is_system_path(path: &ZnodePath) -> bool {
+fn is_system_path(path: &ZnodePath) -> bool {
     path.as_str().starts_with("/roost/")
 }
 

@@ -8,47 +8,44 @@ use roost_core::policy::{self, Kind, Urgency};
 use roost_core::registry::{LayoutKind, Layouts, NativePath, health_record_target};
 use roost_core::tree::{ClientEvent, Tree, indirect_entry_events, permits};
 use roost_core::types::{Event, EventKind, Perms, ZnodePath, Zxid};
-use roost_core::watch::{
-    AffectedService, Change, ClockOffset, Hub, Pacer, Rate, ServiceName, SubscriberId, Timing,
-};
+use roost_core::watch::{AffectedService, Change, ServiceName, Timing};
 
-use super::channels::ChannelTable;
-use super::drains::Drains;
-use super::receipts::Receipts;
-use super::{failing, spread};
-
-/// All clients that are notified of changes, and the state that paces the deliveries.
-pub(crate) struct Subscribers {
-    /// Stream subscribers.
-    pub(crate) hub: Hub,
-    /// Connections of protocols that respond in request order.
-    pub(crate) channels: ChannelTable,
-    pub(crate) drains: Drains,
-    pub(crate) receipts: Receipts,
-    /// Determines the interval between deliveries.
-    pub(crate) pacer: Pacer,
-    /// Whether clients are coming and going: the current log entry opens or closes a session, or
-    /// the node is in a storm.
-    pub(crate) has_turnover: bool,
-
-    /// The recent rate of events.
-    pub(crate) events: Rate,
-    /// The offset between the node's clock and the cluster clock, which schedules the waves.
-    pub(crate) clock_offset: ClockOffset,
-    /// Paths that have had urgent changes since the delayed notifications were last checked.
-    pub(crate) urgent: HashSet<ZnodePath>,
-    /// Whether Curator consumers see the providers in roost's native layout when no policy says
-    /// otherwise.
-    pub(crate) curator_by_default: bool,
-}
+use super::{SubscriberState, failing, spread};
 
 /// The zxid, events and urgency of an applied transaction.
 pub(crate) type AppliedTxn = (Zxid, Vec<Event>, Urgency);
 
-impl Subscribers {
+impl SubscriberState {
+    /// Notifies clients of the `changes` in one log entry, which have led from `before` to `tree`.
+    pub(super) fn notify_entry(
+        &mut self,
+        now_ms: u64,
+        before: &Tree,
+        tree: &Tree,
+        changes: Vec<AppliedTxn>,
+    ) {
+        let mut may_change_view = before.mode() != tree.mode();
+        let indirect_events = self.indirect_events(before, tree, &changes);
+        for change in changes {
+            may_change_view |= changes_policy(&change.1, Kind::Curator);
+            self.notify(now_ms, tree, change);
+        }
+        self.notify_curator(&indirect_events, tree);
+        if may_change_view {
+            self.notify_view_change(before, tree);
+        }
+
+        // Deliver delayed notifications now if their path has had an urgent change.
+        self.channels.release_for_paths(&self.urgent);
+        self.urgent.clear();
+
+        // Advance the hub to the tree's zxid even if the last transactions had no events.
+        self.hub.publish(Change::new(tree.zxid(), Vec::new()), &Timing::default());
+    }
+
     /// Notifies clients of one transaction. `tree` includes that transaction, and possibly later
     /// ones.
-    pub(crate) fn notify(&mut self, now_ms: u64, tree: &Tree, (zxid, events, urgency): AppliedTxn) {
+    fn notify(&mut self, now_ms: u64, tree: &Tree, (zxid, events, urgency): AppliedTxn) {
         debug_assert!(zxid <= tree.zxid(), "clients are only notified of published transactions");
 
         let events_per_s = self.events.record(now_ms, events.len());
@@ -111,7 +108,7 @@ impl Subscribers {
 
     /// Fires the watches on the entries of the Curator view, if the mode or a policy has turned it
     /// on or off since `before`. Otherwise consumers would keep those entries forever.
-    pub(crate) fn notify_view_change(&mut self, before: &Tree, tree: &Tree) {
+    fn notify_view_change(&mut self, before: &Tree, tree: &Tree) {
         if self.channels.watches.is_empty() {
             return;
         }
@@ -121,12 +118,7 @@ impl Subscribers {
 
     /// Returns what `changes`, which have led from `before` to `tree`, mean for the Curator view
     /// beyond their own events.
-    pub(crate) fn indirect_events(
-        &self,
-        before: &Tree,
-        tree: &Tree,
-        changes: &[AppliedTxn],
-    ) -> Vec<Event> {
+    fn indirect_events(&self, before: &Tree, tree: &Tree, changes: &[AppliedTxn]) -> Vec<Event> {
         if self.channels.watches.is_empty() {
             return Vec::new();
         }
@@ -143,34 +135,26 @@ impl Subscribers {
     }
 
     /// Fires the watches on entries of the Curator view.
-    pub(crate) fn notify_curator(&mut self, events: &[Event], tree: &Tree) {
+    fn notify_curator(&mut self, events: &[Event], tree: &Tree) {
         let timing = Timing::default();
         self.channels.fire(tree.zxid(), events, &timing, tree, |_| ClientEvent::default());
     }
 
-    /// Removes a subscriber. It still counts towards the drains that it was notified of.
-    pub(crate) fn unsubscribe(&mut self, id: SubscriberId) {
-        self.receipts.remove(id);
-        if let Some((joined, upto)) = self.hub.unsubscribe(id) {
-            self.drains.on_unsubscribe(id, joined, upto);
-        }
-    }
-
     /// Releases the clients whose delay ends at or before `until_ms`.
-    pub(crate) fn release_until(&mut self, until_ms: u64, now_ms: u64) {
+    pub(super) fn release_until(&mut self, until_ms: u64, now_ms: u64) {
         self.channels.release_until(until_ms);
         self.hub.release_until(until_ms, self.clock_offset.moment(now_ms));
     }
 
     /// Returns when the next delayed delivery is due.
-    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
         let both = [self.channels.next_due_ms(), self.hub.next_due_ms()];
         both.into_iter().flatten().min()
     }
 }
 
 /// Returns whether `events` set or remove a policy of `kind`.
-pub(crate) fn changes_policy(events: &[Event], kind: Kind) -> bool {
+fn changes_policy(events: &[Event], kind: Kind) -> bool {
     let mut policies = events.iter().filter_map(|event| policy::parse_path(event.path.as_str()));
     policies.any(|(changed, _)| changed == kind)
 }
@@ -222,7 +206,7 @@ fn affected_service(layouts: &Layouts, event: &Event) -> Option<(AffectedService
 }
 
 /// Returns the service that a change at `path` would affect, regardless of the znode's contents.
-pub(crate) fn affected_service_at(layouts: &Layouts, path: &ZnodePath) -> Option<AffectedService> {
+pub(super) fn affected_service_at(layouts: &Layouts, path: &ZnodePath) -> Option<AffectedService> {
     let parent = path.parent_str().and_then(|parent| layouts.list_at(parent));
     let parent = parent.filter(|list| list.category.is_instances());
     let is_list = parent.is_none();

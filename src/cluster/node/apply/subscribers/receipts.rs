@@ -22,7 +22,7 @@ impl UnsentChanges {
     const NONE: u64 = u64::MAX;
 
     /// Records that the stream has taken the changes after `zxid`.
-    pub(crate) fn add_after(&self, zxid: Zxid) {
+    pub(super) fn add_after(&self, zxid: Zxid) {
         self.0.fetch_min(zxid.0, Relaxed);
     }
 
@@ -33,7 +33,7 @@ impl UnsentChanges {
 
 /// What this node's streams have yet to confirm. There is at most one entry per subscription.
 #[derive(Default)]
-pub(crate) struct Receipts {
+pub(super) struct Receipts {
     /// The receipt ID of each stream, and the zxid of its latest receipt.
     streams: HashMap<SubscriberId, (u64, Zxid)>,
     /// The same streams by receipt ID. While a client reconnects, it can have two.
@@ -43,19 +43,19 @@ pub(crate) struct Receipts {
 
 impl Receipts {
     /// Expects receipts with `id` from `stream`, for the changes after `since`.
-    pub(crate) fn expect(&mut self, stream: SubscriberId, id: u64, since: Zxid) {
+    pub(super) fn expect(&mut self, stream: SubscriberId, id: u64, since: Zxid) {
         self.remove_receipt_id(stream);
         self.streams.insert(stream, (id, since));
         self.by_id.insert((id, stream));
     }
 
     /// Expects `stream` to report its unsent changes through the result.
-    pub(crate) fn track_unsent(&mut self, stream: SubscriberId) -> Arc<UnsentChanges> {
+    pub(super) fn track_unsent(&mut self, stream: SubscriberId) -> Arc<UnsentChanges> {
         let none = || Arc::new(UnsentChanges(AtomicU64::new(UnsentChanges::NONE)));
         self.unsent.entry(stream).or_insert_with(none).clone()
     }
 
-    pub(crate) fn remove(&mut self, stream: SubscriberId) {
+    pub(super) fn remove(&mut self, stream: SubscriberId) {
         self.unsent.remove(&stream);
         self.remove_receipt_id(stream);
     }
@@ -67,7 +67,7 @@ impl Receipts {
     }
 
     /// Records a receipt for the changes up to `zxid`. Returns whether a stream has that `id`.
-    pub(crate) fn record(&mut self, id: u64, zxid: Zxid) -> bool {
+    pub(super) fn record(&mut self, id: u64, zxid: Zxid) -> bool {
         let mut is_known = false;
         for (_, stream) in self.by_id.range((id, SubscriberId(0))..=(id, SubscriberId(u64::MAX))) {
             if let Some((_, latest)) = self.streams.get_mut(stream) {
@@ -79,18 +79,18 @@ impl Receipts {
     }
 
     /// Returns the receipt ID of `stream`, if it has one.
-    pub(crate) fn id(&self, stream: SubscriberId) -> Option<u64> {
+    pub(super) fn id(&self, stream: SubscriberId) -> Option<u64> {
         self.streams.get(&stream).map(|(id, _)| *id)
     }
 
     /// Returns the zxid up to which `stream` has sent everything, if it has taken everything up to
     /// `taken`.
-    pub(crate) fn sent_upto(&self, stream: SubscriberId, taken: Zxid) -> Zxid {
+    pub(super) fn sent_upto(&self, stream: SubscriberId, taken: Zxid) -> Zxid {
         self.unsent.get(&stream).map_or(taken, |unsent| taken.min(Zxid(unsent.0.load(Relaxed))))
     }
 
     /// Like [`Receipts::sent_upto`], but also waits for the client's receipt, if it sends any.
-    pub(crate) fn notified_upto(&self, stream: SubscriberId, taken: Zxid) -> Zxid {
+    pub(super) fn notified_upto(&self, stream: SubscriberId, taken: Zxid) -> Zxid {
         let sent = self.sent_upto(stream, taken);
         self.streams.get(&stream).map_or(sent, |(_, latest)| sent.min(*latest))
     }

@@ -8,7 +8,7 @@ use roost_core::tree::{Tree, health_record_target};
 use roost_core::types::{Event, Op, ZnodePath};
 use roost_core::watch::{SubscriberId, Wait, WatchKind, Watched, Waves};
 
-use crate::node::apply::subscribers::Subscribers;
+use super::SubscriberState;
 
 /// Returns whether `op` is a drain or an override, which policies can exempt from spreading. Both
 /// are recognized by the record that they write in the same transaction.
@@ -27,7 +27,7 @@ pub(crate) fn urgency(op: &Op) -> Urgency {
 
 /// Returns the waves for each event at the current event rate, with `None` for an event that is not
 /// spread. The result is empty if there are no notification policies.
-pub(crate) fn waves(
+pub(super) fn waves(
     policies: &Policies,
     events: &[Event],
     urgency: Urgency,
@@ -88,17 +88,17 @@ pub(crate) fn count_active(policies: &Policies, events_per_s: u64) -> usize {
     policies.iter().filter(|(_, (_, policy))| is_on(policy)).count()
 }
 
-pub(crate) fn watched_paths(watched: &[Watched]) -> impl Iterator<Item = &ZnodePath> {
+pub(super) fn watched_paths(watched: &[Watched]) -> impl Iterator<Item = &ZnodePath> {
     watched.iter().filter_map(|watched| match watched {
         Watched::Znodes(filter) => Some(&filter.path),
         _ => None,
     })
 }
 
-impl Subscribers {
+impl SubscriberState {
     /// Returns the shortest delay that a subscriber with the given `turn` has for a change at any
     /// of `paths`, or `None` if none of them is spread.
-    pub(crate) fn shortest_wait<'a>(
+    pub(super) fn shortest_wait<'a>(
         &mut self,
         tree: &Tree,
         paths: impl Iterator<Item = &'a ZnodePath>,
@@ -138,7 +138,7 @@ impl Subscribers {
 
     /// Returns whether a subscriber whose changes are spread has more messages queued than its
     /// watched state has znodes. If so, it is sent the state instead. Cost: O(filters).
-    pub(crate) fn is_snapshot_cheaper(
+    pub(super) fn is_snapshot_cheaper(
         &mut self,
         tree: &Tree,
         id: SubscriberId,

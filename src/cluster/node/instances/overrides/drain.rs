@@ -34,7 +34,6 @@ use roost_core::types::{
     Zxid,
 };
 
-use crate::node::apply::subscribers::Subscribers;
 use crate::node::apply::subscribers::drains::LocalDrainProgress;
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances};
@@ -185,9 +184,7 @@ impl NodeInstances<'_> {
     /// Returns how many of this node's consumers have been notified of a drain and how many have
     /// not. Returns `None` if this node has not applied the drain or is not tracking it.
     pub(crate) fn local_drain_progress(self, draining: &ActiveDrain) -> Option<LocalDrainProgress> {
-        let mut subscribers = self.node.inner.applier.subscribers.lock();
-        let Subscribers { drains, hub, channels, receipts, .. } = &mut *subscribers;
-        drains.progress(&draining.path, draining.czxid, hub, channels, receipts)
+        self.node.inner.applier.subscribers.drain_progress(&draining.path, draining.czxid)
     }
 }
 

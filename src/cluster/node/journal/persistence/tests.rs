@@ -192,8 +192,9 @@ fn a_subscriber_resumes_from_before_a_restart_unless_permissions_have_changed_si
     fixture.load();
     for (since, expected) in [(before_change, Start::Reset), (after_change, Start::Resumed)] {
         let watched = vec![Filter { kind: WatchKind::Subtree, path: path("/") }.into()];
-        let hub = &mut fixture.applier.subscribers.lock().hub;
-        assert_eq!(hub.subscribe(watched, Some(since), 0, Box::new(|| {})).unwrap().1, expected);
+        let subscribers = &fixture.applier.subscribers;
+        let stream = subscribers.subscribe(watched, &[], |_| Some(since), 0, Box::new(|| {}));
+        assert_eq!(stream.unwrap().start, expected);
     }
 }
 
@@ -321,7 +322,12 @@ fn neither_the_files_nor_the_memory_grow_over_a_year() {
         let records = fixture.applier.journal.records.lock();
         let memory_bytes = records.edits.bytes
             + records.deletions.bytes
-            + fixture.applier.subscribers.lock().hub.ring().bytes();
+            + fixture
+                .applier
+                .subscribers
+                .metrics(fixture.applier.clock.now_ms())
+                .streams
+                .ring_bytes;
         let (disk_peak, memory_peak) = &mut peaks[day / 91];
         *disk_peak = fixture.disk_bytes().max(*disk_peak);
         *memory_peak = memory_bytes.max(*memory_peak);

@@ -100,11 +100,8 @@ impl NodeWatching<'_> {
     /// histories. Call this before resuming from a client's position. This method is cancel safe.
     pub async fn wait_for_changes_after(self, position: Option<Zxid>) {
         let Some(position) = position else { return };
-        wait_while_needed(self.node, || {
-            let subscribers = self.node.inner.applier.subscribers.lock();
-            let ring = subscribers.hub.ring();
-            position < ring.floor() && !ring.is_full()
-        })
-        .await;
+        let subscribers = &self.node.inner.applier.subscribers;
+        let is_missing = || subscribers.missing_upto().is_some_and(|floor| position < floor);
+        wait_while_needed(self.node, is_missing).await;
     }
 }
