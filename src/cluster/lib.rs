@@ -4,7 +4,6 @@
 pub mod backup;
 pub mod blocking;
 mod compat;
-pub mod digest_md5;
 pub mod fair_limit;
 pub mod file_access;
 pub mod node;

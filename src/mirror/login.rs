@@ -3,9 +3,9 @@
 use std::io;
 
 use roost_client::zk_client;
-use roost_cluster::digest_md5;
 use roost_core::jute::{Auth, Request, Response};
 use roost_core::types::{Code, Data};
+use roost_net::digest_md5;
 
 use super::side::{Connection, Role, Side};
 use super::{MirrorError, Result, describe_code};

@@ -9,6 +9,8 @@ pub mod allocator;
 pub mod clock;
 mod compat;
 pub mod dial;
+#[cfg(feature = "server")]
+pub mod digest_md5;
 pub mod listening;
 #[cfg(feature = "server")]
 pub mod log_queue;
@@ -24,6 +26,8 @@ pub mod platform;
 pub mod probe;
 #[cfg(feature = "server")]
 pub mod process;
+#[cfg(feature = "server")]
+pub mod secret;
 #[cfg(feature = "server")]
 pub mod signal;
 #[cfg(any(test, feature = "testing"))]

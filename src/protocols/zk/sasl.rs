@@ -1,11 +1,12 @@
 //! SASL DIGEST-MD5 (RFC 2831), which some ZooKeeper clients are configured to authenticate with. It
 //! must be enabled for each user.
 
-use roost_cluster::digest_md5::{parse_directives, verify_response};
-use roost_cluster::node::{PasswordUse, SASL_REALM, new_secret};
+use roost_cluster::node::PasswordUse;
 use roost_core::access::USER_SCHEME;
 use roost_core::jute::Response;
 use roost_core::types::{AclId, Data};
+use roost_net::digest_md5::{SASL_REALM, parse_directives, verify_response};
+use roost_net::secret::new_secret;
 
 use super::ZkServer;
 use super::intake::ready_reply;

@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use md5::Md5;
 use parking_lot::Mutex;
 use rand::RngCore;
 use sha2::{Digest, Sha256};
@@ -36,13 +35,14 @@ use roost_core::access::{StoredPassword, is_valid_token_id};
 use roost_core::identity::SuperDigest;
 use roost_core::limits::LOGIN_PATIENCE_MS_MAX;
 use roost_core::types::{AclId, Error, Feature, SessionId, Zxid};
+use roost_net::secret::new_secret;
 
 use crate::blocking;
 use crate::fair_limit::ClientNetwork;
 use crate::node::{Consistency, NodeAccess};
 use crate::peer::Secret;
 use memory::{LoginCache, LoginFact};
-use password::{HashCost, find_match, hash_password, new_secret};
+use password::{HashCost, find_match, hash_password};
 use queue::Queue;
 use uses::PasswordUses;
 
@@ -93,26 +93,6 @@ fn token_hash(secret: &str) -> String {
 /// Splits a token into its id and its secret.
 fn split_token(token: &str) -> Option<(&str, &str)> {
     token.strip_prefix(TOKEN_PREFIX)?.split_once('_')
-}
-
-/// The SASL DIGEST-MD5 realm that ZooKeeper servers use.
-pub const SASL_REALM: &str = "zk-sasl-md5";
-
-/// Returns the value that SASL DIGEST-MD5 needs to verify a password: the hex-encoded MD5 of the
-/// name, realm and password (RFC 2831).
-pub fn sasl_hash(name: &str, password: &str) -> String {
-    // A string that fits ISO 8859-1 is hashed in that encoding, and any other in UTF-8.
-    let encode = |text: &str| {
-        let latin1: Result<Vec<u8>, _> = text.chars().map(|c| u8::try_from(u32::from(c))).collect();
-        latin1.unwrap_or_else(|_| text.as_bytes().to_vec())
-    };
-    let parts = [encode(name), SASL_REALM.as_bytes().to_vec(), encode(password)];
-    md5(&parts.join(&b':'))
-}
-
-/// Returns the hex-encoded MD5 digest of `bytes`.
-pub fn md5(bytes: &[u8]) -> String {
-    hex(&Md5::digest(bytes))
 }
 
 /// What a credential from a node's data directory permits. The directory holds a separate

@@ -12,8 +12,8 @@ use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVe
 use sha2::{Digest, Sha256};
 
 use roost_core::access::StoredPassword;
+use roost_net::secret::{SECRET_CHARS, new_secret, to_letters};
 
-const SECRET_CHARS: usize = 20;
 /// A chosen password of the right length has a valid checksum once in 2^40 times.
 const CHECKSUM_CHARS: usize = 8;
 
@@ -55,11 +55,6 @@ impl HashCost {
     }
 }
 
-/// Returns a random string of 20 letters and digits, which has about 100 bits of entropy.
-pub fn new_secret() -> String {
-    to_letters(&rand::random::<[u8; SECRET_CHARS]>())
-}
-
 /// Returns a password with 100 random bits, which nodes verify without a slow hash.
 pub fn generate_password() -> String {
     let secret = new_secret();
@@ -69,12 +64,6 @@ pub fn generate_password() -> String {
 fn checksum(secret: &str) -> String {
     let hash = Sha256::new().chain_update("roost password\0").chain_update(secret).finalize();
     to_letters(&hash[..CHECKSUM_CHARS])
-}
-
-/// Encodes five bits of each byte.
-fn to_letters(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-    bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte % 32)])).collect()
 }
 
 /// Hashes `password` with a random salt.

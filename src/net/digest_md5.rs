@@ -3,9 +3,30 @@
 
 use std::collections::BTreeMap;
 
+use md5::{Digest, Md5};
 use subtle::ConstantTimeEq;
 
-use crate::node::{SASL_REALM, md5, new_secret, sasl_hash};
+use crate::secret::new_secret;
+
+/// The SASL DIGEST-MD5 realm that ZooKeeper servers use.
+pub const SASL_REALM: &str = "zk-sasl-md5";
+
+/// Returns the value that SASL DIGEST-MD5 needs to verify a password: the hex-encoded MD5 of the
+/// name, realm and password (RFC 2831).
+pub fn sasl_hash(name: &str, password: &str) -> String {
+    // A string that fits ISO 8859-1 is hashed in that encoding, and any other in UTF-8.
+    let encode = |text: &str| {
+        let latin1: Result<Vec<u8>, _> = text.chars().map(|c| u8::try_from(u32::from(c))).collect();
+        latin1.unwrap_or_else(|_| text.as_bytes().to_vec())
+    };
+    let parts = [encode(name), SASL_REALM.as_bytes().to_vec(), encode(password)];
+    md5(&parts.join(&b':'))
+}
+
+/// Returns the hex-encoded MD5 digest of `bytes`.
+pub fn md5(bytes: &[u8]) -> String {
+    format!("{:x}", Md5::digest(bytes))
+}
 
 /// A client's response to a challenge.
 pub struct ChallengeResponse {
