@@ -30,6 +30,7 @@ mod progress;
 mod retention;
 mod roster;
 mod runtime;
+mod slow_batch;
 mod slow_disk;
 mod snapshot;
 mod state_machine;

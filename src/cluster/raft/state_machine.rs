@@ -14,19 +14,13 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use roost_core::batch::{self, BatchError};
 use roost_core::tree::{Guard, Tree};
-use roost_core::types::{KeyRequest, NodeId, Op, Outcome, Txn, TxnTime, Zxid};
+use roost_core::types::{NodeId, Op, Outcome, Txn, TxnTime, Zxid};
 
 use super::runtime::let_ready_tasks_run;
+use super::slow_batch::is_slow;
 use super::snapshot::{SnapshotData, Snapshots};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::blocking;
-
-/// If a batch deletes more ephemeral znodes than this, the thread's other tasks, such as
-/// heartbeats, move to another thread while it is applied.
-const INLINE_DELETIONS_MAX: usize = 1_000;
-/// The same happens if a batch is expected to take longer than this. On a node that is short of
-/// CPU time, an ordinary batch can take as long as an election timeout.
-const INLINE_DURATION_MAX: Duration = Duration::from_millis(20);
 
 /// Receives every change to the replicated state, synchronously and in log order. Implementations
 /// must not block.
@@ -149,9 +143,7 @@ impl StateMachine {
 
         self.sink.will_apply(index, &self.tree, &txns);
 
-        let is_slow = self.count_closing_ephemerals(&txns) > INLINE_DELETIONS_MAX
-            || txns.iter().any(deletes_ranges)
-            || self.sink.expected_duration() > INLINE_DURATION_MAX;
+        let is_slow = is_slow(&self.tree, &txns, self.sink.as_ref());
         let apply_all = || {
             let apply = |mut txn| {
                 let outcome = apply_txn(&mut self.tree, term, time, &mut txn);
@@ -177,28 +169,6 @@ impl StateMachine {
         let members: Vec<NodeId> = self.membership.nodes().map(|(node, _)| *node).collect();
         self.sink.will_have_members(&members);
     }
-
-    /// Counts the ephemeral znodes of the sessions that `txns` close or expire.
-    fn count_closing_ephemerals(&self, txns: &[Txn]) -> usize {
-        let ended = |txn: &Txn| match txn.op {
-            Op::CloseSession { session, .. }
-            | Op::ExpireSession { session, .. }
-            | Op::Expire { session, .. } => self.tree.session(session),
-            _ => None,
-        };
-        txns.iter().filter_map(ended).map(|session| session.num_ephemerals()).sum()
-    }
-}
-
-/// Returns whether `txn` is an etcd range delete or works on a prefix of Consul's keys. Both can
-/// take a long time.
-fn deletes_ranges(txn: &Txn) -> bool {
-    if let Op::ConsulKeys(operations) = &txn.op {
-        return operations.iter().any(|operation| operation.verb.takes_prefix());
-    }
-
-    let is_range = |request: &KeyRequest| matches!(request, KeyRequest::Delete { range, .. } if !range.end.is_empty());
-    matches!(&txn.op, Op::Keys(keys) if keys.has_request(is_range))
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {

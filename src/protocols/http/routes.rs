@@ -18,7 +18,8 @@ use super::services::{
     versions,
 };
 use super::sites::{self, evacuations, export, links};
-use super::znodes::{keys, locks, multi, search, sessions};
+use super::watch::providers;
+use super::znodes::{children, keys, locks, multi, search, sessions};
 use super::{HttpServer, cluster, incidents, openapi, policies, retries, watch, znodes};
 use crate::http_server::erased;
 
@@ -79,7 +80,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
             znodes::set_data,
             znodes::delete_znode
         ))
-        .with_znode_path(routes!(znodes::get_children))
+        .with_znode_path(routes!(children::get_children))
         .with_znode_path(routes!(znodes::get_acl, znodes::set_acl))
         .with_znode_path(routes!(znodes::get_watchers))
         .limited(routes!(multi::multi))
@@ -144,7 +145,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         )
         .for_operators(routes!(access_trial::test_access), false, ADMINISTRATORS)
         .namespaced(routes!(live::register_live), false)
-        .namespaced(routes!(watch::subscribe_service), false)
+        .namespaced(routes!(providers::subscribe_service), false)
         .unlimited(routes!(watch::watch, stream::watch_services))
         .unlimited(routes!(versions::watch_version))
         .limited(routes!(versions::get_version))
