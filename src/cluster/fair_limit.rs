@@ -51,8 +51,8 @@ pub struct Permit {
 impl FairLimit {
     /// Creates a pool of `max` free units.
     pub fn new(max: usize) -> FairLimit {
-        let (taken, by_site) = Default::default();
-        FairLimit(Arc::new(Inner { max: AtomicUsize::new(max), taken, by_network: by_site }))
+        let (taken, by_network) = Default::default();
+        FairLimit(Arc::new(Inner { max: AtomicUsize::new(max), taken, by_network }))
     }
 
     /// Changes the size of the pool. Clients keep the units that they already hold.

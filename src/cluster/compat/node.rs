@@ -307,19 +307,23 @@ impl NodeSessions<'_> {
     #[doc(hidden)]
     #[deprecated(since = "0.6.0", note = "use `work_turn`, which also bounds the memory")]
     #[allow(deprecated)]
-    pub async fn answer_memory(self, site: ClientNetwork, bytes: usize) -> Option<ResponseMemory> {
-        self.reserve_response_memory(site, bytes).await
+    pub async fn answer_memory(
+        self,
+        network: ClientNetwork,
+        bytes: usize,
+    ) -> Option<ResponseMemory> {
+        self.reserve_response_memory(network, bytes).await
     }
 
     #[doc(hidden)]
     #[deprecated(since = "0.9.0", note = "use `work_turn`, which also bounds the memory")]
     pub async fn reserve_response_memory(
         self,
-        site: ClientNetwork,
+        network: ClientNetwork,
         bytes: usize,
     ) -> Option<ResponseMemory> {
         let unread = self.unread_responses();
-        let fits = bytes == 0 || unread.take(site, bytes.min(unread.share_max())).is_some();
+        let fits = bytes == 0 || unread.take(network, bytes.min(unread.share_max())).is_some();
         fits.then_some(ResponseMemory(()))
     }
 

@@ -154,9 +154,9 @@ async fn build_list(
     build: impl FnOnce() -> EncodedBody,
 ) -> Result<EncodedBody, ServiceError> {
     let ConsulServer { node, response_cache, .. } = &*request.server;
-    let site = request.caller.client_network();
+    let network = request.caller.client_network();
     if request.options.index.is_none() || work_for(0, bytes) == Work::Short {
-        return build_response(node, site, bytes, build).await;
+        return build_response(node, network, bytes, build).await;
     }
 
     // The entries are already limited to what this client may read, so the key needs no identity.
@@ -167,7 +167,7 @@ async fn build_list(
     }
 
     // The response gets its index from the query, not from the cache.
-    let body = build_response(node, site, bytes, build).await?;
+    let body = build_response(node, network, bytes, build).await?;
     Ok(response_cache.insert(key, IndexedBody { index: 0, content_hash, body }).body)
 }
 

@@ -378,8 +378,8 @@ async fn limit_and_count(
         _ => None,
     };
 
-    let site = http_server::client_network(request.extensions());
-    let mut response = match limit.map(|limit| limit.take(site, 1)) {
+    let network = http_server::client_network(request.extensions());
+    let mut response = match limit.map(|limit| limit.take(network, 1)) {
         Some(None) => ConsulError::busy().into_response(),
         // The binding holds the permit until the handler returns.
         _permit => next.run(request).await,

@@ -139,8 +139,8 @@ pub(super) async fn run_read<T, E>(
     response_bytes: impl Fn(&T) -> usize,
 ) -> Result<T, E> {
     let work = if is_large { Work::Long } else { Work::Short };
-    let site = request.caller.client_network();
-    admit_read(&request.server.node, site, work, read, response_bytes).await
+    let network = request.caller.client_network();
+    admit_read(&request.server.node, network, work, read, response_bytes).await
 }
 
 /// Reads until the result differs from the one at `known_index`, or until the query times out.

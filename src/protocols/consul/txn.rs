@@ -91,8 +91,8 @@ async fn respond(
         let results = entries.iter().map(|entry| json!({ "KV": entry_json(entry) }));
         json_response(&json!({ "Results": results.collect::<Vec<_>>(), "Errors": null }))
     };
-    let site = request.caller.client_network();
-    Ok(build_response(&request.server.node, site, bytes, build).await?)
+    let network = request.caller.client_network();
+    Ok(build_response(&request.server.node, network, bytes, build).await?)
 }
 
 fn conflict_response(errors: &[Value]) -> Response {

@@ -355,8 +355,8 @@ async fn build_cached(
     cost: BuildCost,
     build: impl FnOnce() -> IndexedBody,
 ) -> Result<IndexedBody, ConsulError> {
-    let (node, site) = (&request.server.node, request.caller.client_network());
-    let turn = |work| http_server::admit(node, site, work);
+    let (node, network) = (&request.server.node, request.caller.client_network());
+    let turn = |work| http_server::admit(node, network, work);
     Ok(request.server.response_cache.try_build(key, cost, turn, build).await?)
 }
 

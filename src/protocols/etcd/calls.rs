@@ -278,7 +278,7 @@ impl MethodRouter {
             let server = self.server.clone();
             let call = call.clone();
             let handler = async move |request: Request| {
-                let site = Peer::client_network(request.extensions().get());
+                let network = Peer::client_network(request.extensions().get());
                 let timeout = grpc::call_timeout(request.headers());
                 let execute = async {
                     let client = EtcdClient::new(server.clone(), &request, policy).await?;
@@ -317,7 +317,7 @@ impl MethodRouter {
                     }
                 };
                 // Encoding a large response must not block other tasks.
-                let response = build_response(&server.0.node, site, length, build).await;
+                let response = build_response(&server.0.node, network, length, build).await;
                 // The request may have written something, so the error must not invite a retry.
                 response.unwrap_or_else(|_| error_response(Status::out_of_memory(), is_json))
             };

@@ -176,9 +176,9 @@ impl EtcdClient {
             _ => EXPENSIVE_READ_KEYS,
         });
         let examined = if is_past { EXPENSIVE_READ_KEYS } else { sizes.sum() };
-        let site = Peer::client_network(self.peer.as_ref());
+        let network = Peer::client_network(self.peer.as_ref());
         let bytes = |reply: &Result<KeyTxnReply, _>| reply.as_ref().map_or(0, response_bytes);
-        let reply = admit_read(node, site, work_for(examined, 0), read, bytes).await?;
+        let reply = admit_read(node, network, work_for(examined, 0), read, bytes).await?;
         Ok((reply.map_err(rejected_txn_status)?, tree.zxid()))
     }
 

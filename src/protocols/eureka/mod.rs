@@ -207,11 +207,11 @@ async fn handle(State(server): State<Arc<EurekaServer>>, request: Request) -> Re
 
     let omit_error_body =
         matches!(operation, EurekaOperation::Read(_) | EurekaOperation::Renew(..));
-    let site = client_network(request.extensions());
+    let network = client_network(request.extensions());
     let format = accepted_format(request.headers());
     let permit = match operation {
-        EurekaOperation::Renew(..) => server.requests.take_beyond_share(site),
-        _ => server.requests.take(site, 1),
+        EurekaOperation::Renew(..) => server.requests.take_beyond_share(network),
+        _ => server.requests.take(network, 1),
     };
     let result = with_limits(permit, REQUEST_TIMEOUT, server.execute(operation, request)).await;
     let mut response = result.unwrap_or_else(|err| error_response(err, omit_error_body));

@@ -20,12 +20,12 @@ use super::request::read;
 use super::{HttpResult, ServiceError};
 use crate::http_server::reserve_response_memory;
 
-/// Builds a response from `view` with `build`, for a client in the network `site`. `bytes` is the
+/// Builds a response from `view` with `build`, for a client in `network`. `bytes` is the
 /// estimated response size: `Some(0)` if it is small enough to build inline, and `None` for a full
 /// page.
 pub(crate) async fn long_read(
     node: Node,
-    site: ClientNetwork,
+    network: ClientNetwork,
     view: View,
     bytes: Option<usize>,
     build: impl FnOnce(&Tree) -> HttpResult + Send + 'static,
@@ -35,7 +35,7 @@ pub(crate) async fn long_read(
         Box::new(move || build(&view.tree).map(|response| read::with_age(&view, response)));
     match bytes.unwrap_or(PAGE_BYTES_MAX) {
         0 => respond(),
-        bytes => run_blocking(&node, site, bytes, respond).await?,
+        bytes => run_blocking(&node, network, bytes, respond).await?,
     }
 }
 
@@ -43,13 +43,13 @@ pub(crate) async fn long_read(
 /// thread. A reservation of 0 bytes is never rejected.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     node: &Node,
-    site: ClientNetwork,
+    network: ClientNetwork,
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ServiceError> {
-    let turn = node.sessions().work_turn(requesting_client(site)).await;
-    let memory = reserve_response_memory(node, site, bytes)?;
-    let mut meter = ClientMeter::new(node.clone(), site);
+    let turn = node.sessions().work_turn(requesting_client(network)).await;
+    let memory = reserve_response_memory(node, network, bytes)?;
+    let mut meter = ClientMeter::new(node.clone(), network);
 
     // The thread holds both until it finishes, even if the client disconnects first.
     let task = blocking::run(move || {
@@ -97,13 +97,13 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_turn_stays_taken_after_the_client_disconnects() {
         let node = Node::in_memory().await;
-        let site = ClientNetwork::parse_lossy("10.0.0.1");
-        let take_turn = || node.sessions().work_turn(requesting_client(site)).now_or_never();
+        let network = ClientNetwork::parse_lossy("10.0.0.1");
+        let take_turn = || node.sessions().work_turn(requesting_client(network)).now_or_never();
         let _other_turn = take_turn().unwrap();
 
         // Dropping the future simulates a disconnect, while the thread is still blocked.
         let (finish, finished) = std::sync::mpsc::channel::<()>();
-        let task = run_blocking(&node, site, 1, move || finished.recv());
+        let task = run_blocking(&node, network, 1, move || finished.recv());
         assert!(task.now_or_never().is_none());
         assert!(take_turn().is_none());
 

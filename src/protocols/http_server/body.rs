@@ -46,7 +46,7 @@ pub(crate) async fn reserve_json_memory(
 /// dropped. A protocol adds it to the request as an extension, and drops it once it has responded.
 #[derive(Clone)]
 pub(crate) struct BodyBudget {
-    site: ClientNetwork,
+    network: ClientNetwork,
     reserved: Arc<Mutex<ReservedMemory>>,
 }
 
@@ -59,15 +59,15 @@ struct ReservedMemory {
 impl BodyBudget {
     /// Creates an empty share for a request from `peer`.
     pub(crate) fn new(peer: Option<&Peer>) -> BodyBudget {
-        let site = Peer::client_network(peer);
-        BodyBudget { site, reserved: Arc::default() }
+        let network = Peer::client_network(peer);
+        BodyBudget { network, reserved: Arc::default() }
     }
 
     /// Reserves `bytes` more from `pool`. Fails with `TooLarge` if the request could never fit, and
     /// with `Busy` if it does not fit now.
     pub(crate) fn reserve(&self, pool: &FairLimit, bytes: usize) -> Result<(), ServiceError> {
         let mut reserved = self.reserved.lock();
-        let taken = reserved.received.get_or_insert_with(|| pool.empty_permit(self.site));
+        let taken = reserved.received.get_or_insert_with(|| pool.empty_permit(self.network));
 
         let what = "the memory for request bodies";
         let limit = pool.share_max();

@@ -407,8 +407,8 @@ mod tests {
         });
 
         let serving = tokio::spawn(async move {
-            let site = ClientNetwork::parse_lossy("10.0.0.1");
-            let reader = ReadTracker::new(&UnreadResponses::new(FairLimit::new(0)), site, true);
+            let network = ClientNetwork::parse_lossy("10.0.0.1");
+            let reader = ReadTracker::new(&UnreadResponses::new(FairLimit::new(0)), network, true);
             let (socket, _) = detect_http2(socket, true).await.unwrap();
             let idle_timeout = Duration::from_secs(60);
             serve(socket, service, idle_timeout, 100, reader, Arc::default(), pending()).await
@@ -488,8 +488,8 @@ mod tests {
 
             let service =
                 service_fn(|_: hyper::Request<Incoming>| pending::<Result<Response, Infallible>>());
-            let site = ClientNetwork::parse_lossy("10.0.0.1");
-            let reader = ReadTracker::new(&UnreadResponses::new(FairLimit::new(0)), site, true);
+            let network = ClientNetwork::parse_lossy("10.0.0.1");
+            let reader = ReadTracker::new(&UnreadResponses::new(FairLimit::new(0)), network, true);
             let idle_timeout = Duration::from_secs(60);
             let serving =
                 serve(socket, service, idle_timeout, 100, reader, Arc::default(), pending());

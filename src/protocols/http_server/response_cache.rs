@@ -165,20 +165,20 @@ impl<A: CachedResponse> ResponseCache<A> {
         })
     }
 
-    /// Like [`ResponseCache::try_build`], for an event of a stream to a client at `site`.
+    /// Like [`ResponseCache::try_build`], for an event of a stream to a client in `network`.
     ///
     /// A stream is only polled while its client reads. The build gets a task of its own, because a
     /// client that stopped reading would otherwise keep its turn, and so block other clients.
     pub(crate) async fn build_for_stream(
         self: Arc<Self>,
-        (node, site): (Node, ClientNetwork),
+        (node, network): (Node, ClientNetwork),
         key: ResponseKey,
         cost: BuildCost,
         build: Box<dyn FnOnce() -> A + Send>,
     ) -> Result<A, ServiceError> {
-        let mut meter = ClientMeter::new(node.clone(), site);
+        let mut meter = ClientMeter::new(node.clone(), network);
         let task = tokio::spawn(for_one_client(async move {
-            let building = self.try_build(key, cost, |work| admit(&node, site, work), build);
+            let building = self.try_build(key, cost, |work| admit(&node, network, work), build);
             meter.run(Box::pin(building)).await
         }));
         AbortOnDropHandle::new(task).await.map_err(|err| Error::Io(err.to_string()))?

@@ -33,12 +33,12 @@ pub(super) fn run_admitted<T>(work: Work, job: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Waits until the client of the current request, at `site`, may do `work`.
-pub(crate) async fn admit(node: &Node, site: ClientNetwork, work: Work) {
+/// Waits until the client of the current request, in `network`, may do `work`.
+pub(crate) async fn admit(node: &Node, network: ClientNetwork, work: Work) {
     // A request does not keep a turn from an earlier step while it asks for the next.
     drop(take_kept_turn());
 
-    let client = || requesting_client(site);
+    let client = || requesting_client(network);
     if work == Work::Long || !node.sessions().has_credit(client) {
         // Box the future, so that requests that do not wait stay small.
         keep_turn(Box::pin(node.sessions().wait_for_turn(client(), work)).await);
@@ -51,27 +51,27 @@ pub(crate) async fn admit(node: &Node, site: ClientNetwork, work: Work) {
 /// a large result, it is repeated as long work. Results would pile up if they waited for a thread.
 pub(crate) async fn admit_read<T, E>(
     node: &Node,
-    site: ClientNetwork,
+    network: ClientNetwork,
     work: Work,
     read: impl Fn() -> Result<T, E>,
     response_bytes: impl Fn(&T) -> usize,
 ) -> Result<T, E> {
     if work == Work::Short {
-        admit(node, site, Work::Short).await;
+        admit(node, network, Work::Short).await;
         let result = read()?;
         if work_for(0, response_bytes(&result)) == Work::Short {
             return Ok(result);
         }
     }
 
-    admit(node, site, Work::Long).await;
+    admit(node, network, Work::Long).await;
     run_admitted(work, read)
 }
 
 /// Runs `build` to produce a response of about `bytes`. Fails if there is no memory for it.
 pub(crate) async fn build_response<T>(
     node: &Node,
-    site: ClientNetwork,
+    network: ClientNetwork,
     bytes: usize,
     build: impl FnOnce() -> T,
 ) -> Result<T, ServiceError> {
@@ -83,12 +83,12 @@ pub(crate) async fn build_response<T>(
         Some(turn) => keep_turn(turn),
         None => {
             // The result of a write already exists, so it counts against its client while it waits.
-            let _held = hold_unread(node, site, bytes)?;
-            admit(node, site, Work::Long).await;
+            let _held = hold_unread(node, network, bytes)?;
+            admit(node, network, Work::Long).await;
         }
     }
 
-    let _memory = reserve_response_memory(node, site, bytes)?;
+    let _memory = reserve_response_memory(node, network, bytes)?;
     Ok(in_place(build))
 }
 
@@ -96,11 +96,11 @@ pub(crate) async fn build_response<T>(
 /// anyway, because too many earlier ones are unread, or if the node has no memory for it.
 pub(crate) fn reserve_response_memory(
     node: &Node,
-    site: ClientNetwork,
+    network: ClientNetwork,
     bytes: usize,
 ) -> Result<Option<MemoryCharge>, ServiceError> {
     if bytes > 0 {
-        drop(hold_unread(node, site, bytes)?);
+        drop(hold_unread(node, network, bytes)?);
     }
 
     // Operators need pages to clean up, and the number of turns already bounds their total.
@@ -115,16 +115,16 @@ pub(crate) fn reserve_read_memory(node: &Node, bytes: usize) -> Result<MemoryCha
     node.sessions().read_memory().reserve(bytes).ok_or_else(ServiceError::out_of_memory)
 }
 
-/// Counts `bytes` among the unread responses of `site`. A response that exceeds the address's whole
-/// share must still be possible, but only on its own.
+/// Counts `bytes` among the unread responses of `network`. A response that exceeds the address's
+/// whole share must still be possible, but only on its own.
 pub(crate) fn hold_unread(
     node: &Node,
-    site: ClientNetwork,
+    network: ClientNetwork,
     bytes: usize,
 ) -> Result<Permit, ServiceError> {
     let reason = "this node is holding too many unread responses, in total or for your address: \
                   retry, or use another node";
     let unread = node.sessions().unread_responses();
-    let permit = unread.take(site, bytes.min(unread.share_max()));
+    let permit = unread.take(network, bytes.min(unread.share_max()));
     permit.ok_or_else(|| ServiceError::busy(reason, RETRY_AFTER_MS))
 }

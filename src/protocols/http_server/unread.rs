@@ -78,9 +78,13 @@ impl UnreadResponses {
         Arc::new(UnreadResponses { memory, read_memory, in_flight: Mutex::default() })
     }
 
-    /// Charges `bytes` to the client network `site`, or returns `None` if there is no capacity. If
+    /// Charges `bytes` to the clients in `network`, or returns `None` if there is no capacity. If
     /// identical bytes are already being sent, shares those instead, at no cost.
-    fn reserve(self: &Arc<Self>, site: ClientNetwork, bytes: Bytes) -> Option<Arc<SharedBuffer>> {
+    fn reserve(
+        self: &Arc<Self>,
+        network: ClientNetwork,
+        bytes: Bytes,
+    ) -> Option<Arc<SharedBuffer>> {
         let hash = xxh3_64(&bytes);
         let existing = self.in_flight.lock().get(&hash).and_then(Weak::upgrade);
         let is_same = |buffer: &Arc<SharedBuffer>| {
@@ -93,7 +97,7 @@ impl UnreadResponses {
 
         // A response that is larger than a network's whole share must still be sent, so charge it
         // as exactly that share.
-        let memory = self.memory.take(site, bytes.len().min(self.memory.share_max()))?;
+        let memory = self.memory.take(network, bytes.len().min(self.memory.share_max()))?;
 
         // Bytes that have another owner are in a cache, which has already counted them.
         let charge = self.read_memory.charge(if bytes.is_unique() { bytes.len() } else { 0 });
@@ -108,7 +112,7 @@ impl UnreadResponses {
 /// Tracks how the client of one connection reads its responses.
 pub(super) struct ReadTracker {
     responses: Arc<UnreadResponses>,
-    site: ClientNetwork,
+    network: ClientNetwork,
     /// The chunks that were passed to the connection, but not yet read. Tracked only for HTTP/2,
     /// where the socket also carries other frames. With HTTP/1, the socket itself shows whether the
     /// client is reading.
@@ -127,11 +131,11 @@ pub(super) struct NoCapacity;
 impl ReadTracker {
     pub(super) fn new(
         responses: &Arc<UnreadResponses>,
-        site: ClientNetwork,
+        network: ClientNetwork,
         is_http2: bool,
     ) -> Arc<ReadTracker> {
         let unread = is_http2.then(|| Mutex::new(UnreadChunks { count: 0, since: Instant::now() }));
-        Arc::new(ReadTracker { responses: responses.clone(), site, unread })
+        Arc::new(ReadTracker { responses: responses.clone(), network, unread })
     }
 
     /// Acquires a permit for one request from `requests`. Heartbeats count, but may exceed their
@@ -142,9 +146,9 @@ impl ReadTracker {
         is_heartbeat: bool,
     ) -> Result<Option<Permit>, NoCapacity> {
         let permit = if is_heartbeat {
-            requests.take_beyond_share(self.site)
+            requests.take_beyond_share(self.network)
         } else {
-            requests.take(self.site, 1)
+            requests.take(self.network, 1)
         };
         permit.map(Some).ok_or(NoCapacity)
     }
@@ -204,7 +208,7 @@ impl ReadTracker {
             return Ok(Some(ResponsePart { bytes, charge: None }));
         }
 
-        let sent = self.responses.reserve(self.site, bytes).ok_or(NoCapacity)?;
+        let sent = self.responses.reserve(self.network, bytes).ok_or(NoCapacity)?;
         Ok(Some(ResponsePart { bytes: sent.bytes.clone(), charge: Some(sent) }))
     }
 
@@ -367,8 +371,8 @@ mod tests {
     #[tokio::test]
     async fn a_unary_grpc_response_is_charged_before_its_body_is_polled() {
         let memory = FairLimit::new(100_000);
-        let site = ClientNetwork::parse_lossy("10.0.0.1");
-        let reader = ReadTracker::new(&UnreadResponses::new(memory.clone()), site, true);
+        let network = ClientNetwork::parse_lossy("10.0.0.1");
+        let reader = ReadTracker::new(&UnreadResponses::new(memory.clone()), network, true);
         let respond =
             |byte| reader.track(grpc::unary(Ok(Bytes::from(vec![byte; 50_000]).into())), None);
 

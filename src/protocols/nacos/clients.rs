@@ -83,7 +83,7 @@ impl Clients {
 /// The state of one gRPC connection or HTTP long poll.
 pub(super) struct NacosClient {
     server: NacosServer,
-    site: ClientNetwork,
+    network: ClientNetwork,
     /// The ID of the gRPC connection, or `None` for HTTP.
     connection: Option<u64>,
     state: Mutex<ClientState>,
@@ -150,7 +150,7 @@ impl NacosClient {
 
         let client = Arc::new(NacosClient {
             server: server.clone(),
-            site: Peer::client_network(peer),
+            network: Peer::client_network(peer),
             connection,
             state: Mutex::new(state),
             owner: OwningConnection::new(server.now_ms()),
@@ -277,7 +277,7 @@ impl NacosClient {
         let bytes = SUBSCRIPTION_BYTES + names.iter().map(|name| name.len()).sum::<usize>();
         let message =
             "this node has too many service and configuration subscriptions: use another node";
-        let permit = self.server.0.subscriptions.take(self.site, bytes);
+        let permit = self.server.0.subscriptions.take(self.network, bytes);
         let permit = permit.ok_or_else(|| ServiceError::busy(message, 1_000))?;
 
         match &**topic {

@@ -64,7 +64,7 @@ impl ClientMessage {
     /// memory limit that all clients share.
     pub(super) fn decode(
         message: Bytes,
-        site: ClientNetwork,
+        network: ClientNetwork,
         budget: &FairLimit,
     ) -> Result<ClientMessage, MessageError> {
         let malformed = MessageError::Malformed;
@@ -92,7 +92,7 @@ impl ClientMessage {
         let permit = if is_small {
             None
         } else {
-            Some(budget.take(site, bytes).ok_or(MessageError::NoCapacity)?)
+            Some(budget.take(network, bytes).ok_or(MessageError::NoCapacity)?)
         };
 
         let fields = if json.is_empty() {

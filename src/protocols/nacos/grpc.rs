@@ -85,7 +85,7 @@ impl GrpcClient {
         Ok(GrpcClient { connection, peer: request.extensions().get().cloned() })
     }
 
-    fn site(&self) -> ClientNetwork {
+    fn network(&self) -> ClientNetwork {
         Peer::client_network(self.peer.as_ref())
     }
 }
@@ -94,7 +94,7 @@ async fn handle_request(State(server): State<NacosServer>, request: Request) -> 
     let result = async {
         let origin = GrpcClient::from_request(&request)?;
         let message = Messages::from_request(request).single().await?;
-        let decoded = ClientMessage::decode(message, origin.site(), &server.0.messages)?;
+        let decoded = ClientMessage::decode(message, origin.network(), &server.0.messages)?;
         Ok::<_, Status>(Box::pin(server.reply(&origin, &decoded)).await)
     };
     grpc::unary(result.await)
@@ -216,7 +216,7 @@ impl NacosServer {
                 client.record_activity();
             }
 
-            self.0.gate.admit(origin.site()).await.map_err(|err| (code::NOT_READY, err))?;
+            self.0.gate.admit(origin.network()).await.map_err(|err| (code::NOT_READY, err))?;
             let id = Value::from(format!("{}-{connection}", self.node().id()));
             let fields = format!(r#","connectionId":{id},"supportAbilityNegotiation":false"#);
             return Ok(fields.into());
@@ -234,12 +234,12 @@ impl NacosServer {
         }
 
         if READ_REQUESTS.contains(&&*request.kind) {
-            admit(self.node(), origin.site(), Work::Short).await;
+            admit(self.node(), origin.network(), Work::Short).await;
         }
 
         // Box the future, because every heartbeat would have to carry it.
         let future = Box::pin(self.dispatch(&client, origin, request));
-        with_limits(self.0.requests.take(origin.site(), 1), REQUEST_TIMEOUT, future)
+        with_limits(self.0.requests.take(origin.network(), 1), REQUEST_TIMEOUT, future)
             .await
             .map_err(to_nacos_error)
     }
@@ -263,7 +263,7 @@ impl NacosServer {
                 self.handle_config_request(client, &caller, request).await
             }
             "ServiceListRequest" => {
-                self.0.gate.confirm(origin.site()).await?;
+                self.0.gate.confirm(origin.network()).await?;
                 let (count, services) =
                     self.list_services(&caller.authority, fields, Some(DEFAULT_GROUP)).await?;
                 let names: Value = services.iter().map(|(_, service, _)| &**service).collect();
@@ -281,7 +281,7 @@ impl NacosServer {
                     only_healthy: is_query && only_healthy.unwrap_or(false),
                 };
 
-                self.0.gate.confirm(origin.site()).await?;
+                self.0.gate.confirm(origin.network()).await?;
                 let list = self.service_list(&caller.authority, &name).await?;
                 if !is_query {
                     let topic = Arc::new(Topic::Instances(name.clone(), filter.clusters.clone()));
@@ -489,7 +489,8 @@ impl PushStream {
             return Ok(());
         }
 
-        let message = ClientMessage::decode(message, self.origin.site(), &self.server.0.messages)?;
+        let message =
+            ClientMessage::decode(message, self.origin.network(), &self.server.0.messages)?;
         if message.kind == "ConnectionSetupRequest" {
             let GrpcClient { connection, peer } = &self.origin;
             let version = string_param(&message.fields, "clientVersion");

@@ -66,11 +66,11 @@ async fn handle(State(server): State<NacosServer>, request: Request) -> Response
     let Some((version, path)) = matched else { return UNKNOWN_URL.into_response() };
     let path = path.strip_prefix("client/").unwrap_or(path).to_owned();
 
-    let site = Peer::client_network(request.extensions().get());
+    let network = Peer::client_network(request.extensions().get());
     let requests = &server.0.requests;
     let is_heartbeat = path == "ns/instance/beat";
     let permit =
-        if is_heartbeat { requests.take_beyond_share(site) } else { requests.take(site, 1) };
+        if is_heartbeat { requests.take_beyond_share(network) } else { requests.take(network, 1) };
     let future = Box::pin(serve_request(&server, version, &path, request));
     let result = with_limits(permit, REQUEST_TIMEOUT, future).await;
     result.unwrap_or_else(|err| error_response(&server, version, err))
@@ -427,10 +427,10 @@ impl NacosRequest<'_> {
             let info = list.list.service_info(&name.grouped(), &name, &filter, times).concat();
             json_response(self.version, &String::from_utf8_lossy(&info))
         };
-        let site = Peer::client_network(self.parts.extensions.get());
+        let network = Peer::client_network(self.parts.extensions.get());
         let bytes = list.list.unfiltered.len();
-        admit(self.server.node(), site, work_for(0, bytes)).await;
-        Ok(mark.add_to(build_response(self.server.node(), site, bytes, build).await?))
+        admit(self.server.node(), network, work_for(0, bytes)).await;
+        Ok(mark.add_to(build_response(self.server.node(), network, bytes, build).await?))
     }
 }
 

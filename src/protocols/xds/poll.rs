@@ -52,7 +52,7 @@ pub(super) async fn handle_poll(State(server): State<XdsServer>, request: Reques
 /// Responds with the requested assignments as JSON, unless the client already has this version.
 async fn fetch_endpoints(server: &XdsServer, request: Request) -> Result<Response, ServiceError> {
     let (parts, body) = request.into_parts();
-    let site = Peer::client_network(parts.extensions.get());
+    let network = Peer::client_network(parts.extensions.get());
     check_client(&parts)?;
     let authority = server.authenticate(&parts.extensions)?;
 
@@ -80,7 +80,7 @@ async fn fetch_endpoints(server: &XdsServer, request: Request) -> Result<Respons
         Ok(()) => StaleMark::None,
         // A client that has a version may have it from a newer state.
         Err(_) if poll.version_info.is_empty() && server.offers_stale_state() => {
-            server.0.gate.admit(site).await?;
+            server.0.gate.admit(network).await?;
             StaleMark::unconfirmed(server.node())
         }
         Err(err) => return Err(err),
@@ -102,9 +102,9 @@ async fn fetch_endpoints(server: &XdsServer, request: Request) -> Result<Respons
         return Ok(StatusCode::NOT_MODIFIED.into_response());
     }
 
-    admit(server.node(), site, work_for(0, bytes)).await;
+    admit(server.node(), network, work_for(0, bytes)).await;
     let render = || render_response(&version_info, assignments);
-    let body = build_response(server.node(), site, bytes, render).await?;
+    let body = build_response(server.node(), network, bytes, render).await?;
     Ok(mark.add_to(([(header::CONTENT_TYPE, "application/json")], body).into_response()))
 }
 

@@ -161,8 +161,8 @@ impl ResourceStream {
         request: Request,
     ) -> Result<ResourceStream, Status> {
         let authority = server.authenticate(request.extensions()).map_err(to_status)?;
-        let site = Peer::client_network(request.extensions().get());
-        let permit = server.0.streams.take(site, 1).ok_or_else(|| {
+        let network = Peer::client_network(request.extensions().get());
+        let permit = server.0.streams.take(network, 1).ok_or_else(|| {
             let message = "the stream limit of this node or of your address has been reached";
             Status::new(Code::ResourceExhausted, message)
         })?;
@@ -177,13 +177,13 @@ impl ResourceStream {
             watches_all: false,
             denied: BTreeSet::new(),
             retry_at: Instant::now(),
-            memory: server.0.names.empty_permit(site),
+            memory: server.0.names.empty_permit(network),
             server: server.clone(),
             closing: PollOnWake::new(async move { server.closing().await }.boxed()),
             variant,
             connection: request.extensions().get().cloned(),
             authority,
-            network: site,
+            network,
             accepts_stale: false,
             is_envoy: false,
             messages: Messages::from_request(request).with_max_size(XDS_MESSAGE_BYTES_MAX),

@@ -236,8 +236,8 @@ async fn temporary_failures_are_500_and_writes_cannot_crowd_out_renewals() {
     let bed = TestBed::new().await;
     let id = bed.create_session(json!({"TTL": "1h"})).await;
 
-    let site = ClientNetwork::parse_lossy(HOST);
-    let permits: Vec<_> = std::iter::from_fn(|| bed.server.writes.take(site, 1)).collect();
+    let network = ClientNetwork::parse_lossy(HOST);
+    let permits: Vec<_> = std::iter::from_fn(|| bed.server.writes.take(network, 1)).collect();
     for request_line in ["PUT /v1/kv/a", "DELETE /v1/kv/a", "PUT /v1/txn", "PUT /v1/session/create"]
     {
         assert_eq!(bed.call(request_line, "").await.0, 500, "{request_line}");

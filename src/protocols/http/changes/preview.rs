@@ -88,7 +88,7 @@ pub(crate) async fn preview_write(
     let view = server.latest().await?;
     let ops = body.into_ops(server.node(), &caller, &view.tree)?;
 
-    let site = caller.client_network();
+    let network = caller.client_network();
     let build = move |tree: &Tree| {
         let simulation = Simulation::run(tree, &caller.authority, ops);
         let mut lost = simulation.lost_instances();
@@ -98,7 +98,7 @@ pub(crate) async fn preview_write(
         let harmed = simulation.impact(&caller.authority, lost).harmed;
         answer::ok(tree.zxid(), &Emptied { services: Vec::new(), harmed, zxid: tree.zxid().0 })
     };
-    long_read(server.node().clone(), site, view, None, build).await
+    long_read(server.node().clone(), network, view, None, build).await
 }
 
 /// Returns the instances that a changed admission policy would prevent from registering again.

@@ -306,7 +306,7 @@ pub(crate) async fn get_emptied(
     }
 
     let view = server.latest().await?;
-    let site = caller.client_network();
+    let network = caller.client_network();
     let build = move |tree: &Tree| {
         let Impact { harmed, emptied, .. } = match &path {
             Some(path) => admin::deletion_impact(tree, &caller.authority, path),
@@ -324,5 +324,5 @@ pub(crate) async fn get_emptied(
         let locks = locks.iter().take(PREVIEWED_LOCKS_MAX).map(ZnodePath::to_string).collect();
         answer::ok(tree.zxid(), &DeletionPreview { emptied, locks })
     };
-    long_read(server.node().clone(), site, view, None, build).await
+    long_read(server.node().clone(), network, view, None, build).await
 }

@@ -405,7 +405,7 @@ impl HttpServer {
         mut checkup: Checkup,
     ) -> Result<Checkup, ServiceError> {
         let server = self.clone();
-        let site = caller.client_network();
+        let network = caller.client_network();
         self.node().monitoring().wait_for_histories().await;
         let evidence = Evidence::collect(self.node()).await;
 
@@ -426,7 +426,7 @@ impl HttpServer {
             checkup
         };
 
-        run_blocking(self.node(), site, 0, merge).await
+        run_blocking(self.node(), network, 0, merge).await
     }
 }
 

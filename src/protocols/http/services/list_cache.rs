@@ -49,8 +49,8 @@ pub(super) async fn full_list(
             // Like a page, a list of moderate size is never rejected for lack of memory.
             let memory_bytes = if bytes > PAGE_BYTES_MAX { bytes * BUILD_MEMORY_FACTOR } else { 0 };
             let cost = BuildCost { items: entries, bytes: memory_bytes };
-            let (node, site) = (server.node(), caller.client_network());
-            lists.try_build(key, cost, |work| admit(node, site, work), encode).await?
+            let (node, network) = (server.node(), caller.client_network());
+            lists.try_build(key, cost, |work| admit(node, network, work), encode).await?
         }
     };
 

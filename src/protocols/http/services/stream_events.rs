@@ -228,12 +228,17 @@ impl ServiceEvent {
             return Ok(cache.insert(key, encode(&self, server)));
         }
 
-        let site = ClientNetwork::parse_lossy(client_address(&self.authority));
+        let network = ClientNetwork::parse_lossy(client_address(&self.authority));
         let owner = server.clone();
         let encode = Box::new(move || encode(&self, &owner));
         // Box the future, because every stream would have to carry it.
-        Box::pin(cache.clone().build_for_stream((server.node().clone(), site), key, cost, encode))
-            .await
+        Box::pin(cache.clone().build_for_stream(
+            (server.node().clone(), network),
+            key,
+            cost,
+            encode,
+        ))
+        .await
     }
 
     /// Encodes the complete list from the tree, or else the changes in `past`.

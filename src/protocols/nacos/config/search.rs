@@ -120,11 +120,12 @@ impl NacosRequest<'_> {
         let query = ConfigQuery::parse(self.fields)?;
         let tree = self.server.config_state().await?;
         let node = self.server.node();
-        let site = self.caller.client_network();
+        let network = self.caller.client_network();
 
         let find = || self.find_page(&tree, &query);
-        let page = admit_read(node, site, Work::Long, find, |page: &SearchPage| page.bytes).await?;
-        build_response(node, site, page.bytes, || self.render_page(&tree, &query, &page)).await?
+        let page =
+            admit_read(node, network, Work::Long, find, |page: &SearchPage| page.bytes).await?;
+        build_response(node, network, page.bytes, || self.render_page(&tree, &query, &page)).await?
     }
 
     /// Finds the matching entries that the client may read. Fails if it has no permission on any
