@@ -42,6 +42,8 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     900_012,
     // A resumed stream interpreted old changes by a layout that had been deleted since.
     620_640_978,
+    // A dead session outlasted its bound, because leaders stalled right after their election.
+    418_273_695,
     // The leader purged its log during each snapshot, so a slow member never caught up.
     8,
     // The leader never purged its log while a member that could not keep up was reading it.
