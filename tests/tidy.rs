@@ -129,6 +129,16 @@ const IMPURE: [&str; 9] = [
     "SystemTime",
 ];
 
+/// The products that the core files must not name, in lower case.
+const OTHER_PRODUCTS: [&str; 9] =
+    ["etcd", "consul", "eureka", "nacos", "dubbo", "curator", "kubernetes", "envoy", "xds"];
+
+/// The words that introduce a comparison. After them, a comment may name another product.
+const COMPARISONS: [&str; 4] = [" like ", " unlike ", " as in ", " than "];
+
+/// The core file that lists the ops of all protocols.
+const LIST_OF_OPS: &str = "src/core/types/op.rs";
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -320,6 +330,78 @@ fn the_pure_layers_use_no_clock_io_threads_or_logging() {
     }
 
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Returns the files in the first table under "The core in twelve files" in ARCHITECTURE.md, each
+/// with the names that the reader is told to look for.
+fn core_files() -> Vec<(String, BTreeSet<String>)> {
+    let text = read("ARCHITECTURE.md");
+    let (_, section) = text.split_once("## The core in twelve files").expect("the section exists");
+    let is_row = |line: &&str| line.starts_with('|');
+    let rows = section.lines().skip_while(|line| !is_row(line)).take_while(is_row);
+
+    // The first two rows are the header.
+    let files = rows.skip(2).map(|row| {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        (cells[2].trim_matches('`').to_owned(), quoted(cells[3]))
+    });
+    files.collect()
+}
+
+/// Returns whether `line` names one of [`OTHER_PRODUCTS`], also as part of an identifier. A
+/// comparison in a comment does not count.
+fn names_another_product(line: &str) -> bool {
+    let lowercase = line.to_ascii_lowercase();
+    let mut mentions = OTHER_PRODUCTS.iter().flat_map(|name| lowercase.match_indices(*name));
+
+    mentions.any(|(at, name)| {
+        let before = &lowercase[..at];
+        let is_longer_word = line[at + name.len()..].starts_with(|c: char| c.is_ascii_lowercase());
+        let is_comparison =
+            before.contains("//") && COMPARISONS.iter().any(|words| before.ends_with(*words));
+        !is_longer_word && !is_comparison
+    })
+}
+
+#[test]
+fn other_products_are_recognized_in_code_and_comments() {
+    for (line, expected) in [
+        ("const ETCD_LOCK_GRACE_MS: u32 = 1_250;", true),
+        ("Op::OpenConsulSession { .. } => {}", true),
+        ("// The copy of a Kubernetes endpoint is a registration.", true),
+        ("// Applying it consults no clock.", false),
+        ("// Unlike etcd, the tree keeps no old values.", false),
+    ] {
+        assert_eq!(names_another_product(line), expected, "{line}");
+    }
+}
+
+#[test]
+fn the_core_files_name_no_other_product_than_zookeeper() {
+    let mut wrong = Vec::new();
+    for (path, _) in core_files().iter().filter(|(path, _)| path != LIST_OF_OPS) {
+        let text = read(path);
+        let lines = product(&text).lines().enumerate();
+        let named = lines.filter(|(_, line)| names_another_product(line));
+        wrong.extend(named.map(|(index, line)| format!("{path}:{}: {}", index + 1, line.trim())));
+    }
+
+    assert!(wrong.is_empty(), "move these cases out of the core:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_core_files_contain_what_the_reader_is_told_to_look_for() {
+    let files = core_files();
+    assert_eq!(files.len(), 12, "{files:?}");
+
+    for (path, names) in files {
+        let text = code(product(&read(&path)));
+        assert!(!names.is_empty(), "ARCHITECTURE.md: name an item to look for in {path}");
+        for name in names {
+            let is_there = after(&text, &name).next().is_some();
+            assert!(is_there, "{path} lacks `{name}`: update the table in ARCHITECTURE.md");
+        }
+    }
 }
 
 #[test]

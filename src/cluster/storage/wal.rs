@@ -1,5 +1,9 @@
 //! The write-ahead log's queue and writer thread. The writer groups all waiting jobs into one
 //! commit.
+//!
+//! [`WalWriter::step`] reports a job as done only after its commit has been synced. On the way to
+//! the disk, [`Log`] encodes the commit as one frame, and `LogFiles::write` in `files.rs` writes
+//! the frame and calls `fdatasync`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -359,7 +363,8 @@ impl WalWriter {
         let writes: Vec<Write> = writes.collect();
         let started = (self.clock)();
 
-        // Fail the jobs even after a successful write if the log has been marked as broken.
+        // `persist` returns once the disk has synced the writes. Fail the jobs even then if the log
+        // has been marked as broken.
         let result = self.log.persist(&writes).and_then(|()| self.wal.check());
         match &result {
             Ok(()) => {
