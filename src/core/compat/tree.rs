@@ -92,6 +92,12 @@ impl Tree {
     pub fn missing<'a>(&self, parents: impl IntoIterator<Item = &'a ZnodePath>) -> Vec<Op> {
         self.create_missing_ops(parents)
     }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.14.0", note = "renamed to `is_session_share_used_up`")]
+    pub fn has_share_of_sessions(&self, address: &str) -> bool {
+        self.is_session_share_used_up(address)
+    }
 }
 
 impl Loader {

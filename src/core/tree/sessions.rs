@@ -130,7 +130,7 @@ impl Tree {
 
     /// Returns whether the clients at `address` have used up their share of the sessions, although
     /// the overall limit has not been reached.
-    pub fn has_share_of_sessions(&self, address: &str) -> bool {
+    pub fn is_session_share_used_up(&self, address: &str) -> bool {
         let used = self.sessions_from(ClientNetwork::parse_lossy(address));
         let sessions_max = self.store.sessions_max();
         let free = sessions_max.saturating_sub(self.session_count());

@@ -113,7 +113,7 @@ async fn attach(
     let timeout_ms = negotiate_timeout_ms(node, request);
 
     let (op, password) = if session.is_none() {
-        if node.local().has_share_of_sessions(&address.to_canonical().to_string()) {
+        if node.local().is_session_share_used_up(&address.to_canonical().to_string()) {
             return Err(TOO_MANY_SESSIONS);
         }
         let password = node.sessions().new_password();

@@ -60,7 +60,7 @@ impl NodeSessions<'_> {
         if !request.op.opens_session() {
             return Ok(None);
         }
-        if self.node.local().has_share_of_sessions(client_address(&request.authority)) {
+        if self.node.local().is_session_share_used_up(client_address(&request.authority)) {
             let what = "the per-address session allowance";
             return Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS });
         }

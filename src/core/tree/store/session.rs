@@ -171,19 +171,19 @@ mod tests {
     #[test]
     fn one_address_gets_three_quarters_of_all_sessions() {
         let mut tree = Tree::with_session_limit(8).with_all_features();
-        while !tree.has_share_of_sessions("10.0.0.1") {
+        while !tree.is_session_share_used_up("10.0.0.1") {
             let authority = vec![address_identity([10, 0, 0, 1].into())];
             let op = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
             tree.apply(TxnTime::default(), &Txn::new(SessionId::NONE, authority, op));
         }
         assert_eq!(tree.session_count(), 6);
-        assert!(!tree.has_share_of_sessions("10.0.0.2"));
+        assert!(!tree.is_session_share_used_up("10.0.0.2"));
         assert_eq!(via_snapshot(&tree).store.sessions_by_network, tree.store.sessions_by_network);
 
         let sessions: Vec<SessionId> = tree.sessions().map(|(id, _)| id).collect();
         for session in sessions {
             tree.close_session(session, None).unwrap();
-            assert!(!tree.has_share_of_sessions("10.0.0.1"), "one session was closed");
+            assert!(!tree.is_session_share_used_up("10.0.0.1"), "one session was closed");
         }
         assert!(tree.store.sessions_by_network.is_empty());
     }
