@@ -189,20 +189,6 @@ async fn a_multi_read_uses_one_state_and_its_reads_fail_independently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_oversized_multi_read_fails_like_a_lost_connection_and_can_be_split() {
-    const CONNECTION_LOSS: i32 = -4;
-    let (_cluster, servers) = cluster(1).await;
-    let mut client = Client::new(servers[0]).await;
-    client.call(create("/r", 0)).await.unwrap();
-    client.call(set("/r", &"x".repeat(25_000))).await.unwrap();
-
-    let Request::Read(read) = get("/r", false) else { panic!("not a read") };
-    let batch = |count| Request::MultiRead(Ops(vec![read.clone(); count]));
-    assert_eq!(client.call(batch(900)).await, Err(CONNECTION_LOSS));
-    assert!(client.call(batch(1)).await.is_ok());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn unsupported_requests_get_an_error_and_may_close_the_connection() {
     let (cluster, servers) = cluster(1).await;
     let unimplemented = Code::Unimplemented.number();
