@@ -25,6 +25,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
         &[
             "src/core/api/",
             "src/core/registry/endpoint.rs",
+            "src/core/types/catch_up.rs",
             "src/core/types/import.rs",
             "src/core/types/member.rs",
             "src/core/types/mode.rs",
@@ -332,11 +333,12 @@ fn the_pure_layers_use_no_clock_io_threads_or_logging() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Returns the files in the first table under "The core in twelve files" in ARCHITECTURE.md, each
+/// Returns the files in the first table under "The core in fourteen files" in ARCHITECTURE.md, each
 /// with the names that the reader is told to look for.
 fn core_files() -> Vec<(String, BTreeSet<String>)> {
     let text = read("ARCHITECTURE.md");
-    let (_, section) = text.split_once("## The core in twelve files").expect("the section exists");
+    let (_, section) =
+        text.split_once("## The core in fourteen files").expect("the section exists");
     let is_row = |line: &&str| line.starts_with('|');
     let rows = section.lines().skip_while(|line| !is_row(line)).take_while(is_row);
 
@@ -392,7 +394,7 @@ fn the_core_files_name_no_other_product_than_zookeeper() {
 #[test]
 fn the_core_files_contain_what_the_reader_is_told_to_look_for() {
     let files = core_files();
-    assert_eq!(files.len(), 12, "{files:?}");
+    assert_eq!(files.len(), 14, "{files:?}");
 
     for (path, names) in files {
         let text = code(product(&read(&path)));

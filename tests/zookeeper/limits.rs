@@ -363,7 +363,9 @@ async fn an_oversized_multi_read_is_rejected_without_disconnecting() {
 
     let reads = |count| Request::MultiRead(Ops(vec![ReadOp::data("/large"); count]));
     assert!(client.call(reads(5)).await.is_ok());
-    assert_eq!(client.call(reads(30)).await, Err(Code::BadArguments.number()));
+    // Pulsar splits its batch only after this error.
+    const CONNECTION_LOSS: i32 = -4;
+    assert_eq!(client.call(reads(30)).await, Err(CONNECTION_LOSS));
     assert!(client.call(exists("/large", false)).await.is_ok());
 }
 

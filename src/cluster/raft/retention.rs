@@ -33,7 +33,7 @@ pub(super) struct Retention {
 
 /// What a member has yet to receive in its current attempt to catch up.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Backlog {
+pub(super) struct MemberBacklog {
     /// The last index that the member has, or will have once its snapshot has arrived.
     pub(super) position: u64,
     /// The rest of that snapshot, if one is on its way.
@@ -54,7 +54,7 @@ impl Retention {
     }
 
     /// Returns whether the leader should stop keeping the entries of `backlog`.
-    pub(super) fn should_abandon(&self, backlog: &Backlog) -> bool {
+    pub(super) fn should_abandon(&self, backlog: &MemberBacklog) -> bool {
         // The latest snapshot would not get the member any further.
         if backlog.position >= self.snapshot_index {
             return false;
@@ -87,8 +87,8 @@ mod tests {
         disk_room_bytes: None,
     };
 
-    fn backlog(position: u64, bytes: u64) -> Backlog {
-        Backlog {
+    fn backlog(position: u64, bytes: u64) -> MemberBacklog {
+        MemberBacklog {
             position,
             unsent_bytes: None,
             covered_bytes: bytes,
@@ -102,7 +102,7 @@ mod tests {
         assert!(!RETENTION.should_abandon(&backlog(1_000, 40 * MB)));
         assert!(RETENTION.should_abandon(&backlog(1_000, 41 * MB)));
 
-        let in_transfer = Backlog { unsent_bytes: Some(15 * MB), ..backlog(49_999, 30 * MB) };
+        let in_transfer = MemberBacklog { unsent_bytes: Some(15 * MB), ..backlog(49_999, 30 * MB) };
         assert!(RETENTION.should_abandon(&in_transfer));
 
         let small_state = Retention { snapshot_bytes: 40_000, ..RETENTION };
@@ -115,7 +115,7 @@ mod tests {
         assert!(!RETENTION.should_abandon(&backlog(48_000, 500 * MB)));
         assert!(RETENTION.should_abandon(&backlog(47_999, 500 * MB)));
 
-        let just_returned = Backlog { duration_ms: GRACE_MS - 1, ..backlog(1_000, 500 * MB) };
+        let just_returned = MemberBacklog { duration_ms: GRACE_MS - 1, ..backlog(1_000, 500 * MB) };
         assert!(!RETENTION.should_abandon(&just_returned));
     }
 
@@ -125,7 +125,9 @@ mod tests {
         assert_eq!((RETENTION.purge_index(), short.purge_index()), (Some(48_000), Some(50_000)));
 
         assert!(!short.should_abandon(&backlog(49_999, 10 * MB)));
-        assert!(short.should_abandon(&Backlog { duration_ms: 0, ..backlog(49_999, 11 * MB) }));
+        assert!(
+            short.should_abandon(&MemberBacklog { duration_ms: 0, ..backlog(49_999, 11 * MB) })
+        );
         assert!(!short.should_abandon(&backlog(50_000, 11 * MB)), "nothing could be purged");
     }
 }

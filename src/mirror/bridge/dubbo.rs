@@ -12,8 +12,9 @@ use crate::mirror::registry::{InstanceKey, Plan, RegistryContents};
 pub(super) struct DubboPorts(BTreeSet<InstanceKey>);
 
 impl DubboPorts {
-    /// Adjusts the `plan` for copying from `roost` to the `external` registry. `is_kept_out` returns
-    /// whether roost has been sent one of that registry's instances, and still does not list it.
+    /// Adjusts the `plan` for copying from `roost` to the `external` registry. `is_kept_out`
+    /// returns whether roost has been sent one of that registry's instances, and still does not
+    /// list it.
     pub(super) fn adjust(
         &mut self,
         plan: &mut Plan,

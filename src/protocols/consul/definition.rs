@@ -478,8 +478,8 @@ fn resolve_probe(
 
     let target_host = bare_host(target_host).to_ascii_lowercase();
 
-    // With `prefer-agent-address`, Spring sends no address, and builds the URL of its check from its
-    // host name and port. Only its own machine may know that name, so it is never resolved.
+    // With `prefer-agent-address`, Spring sends no address, and builds the URL of its check from
+    // its host name and port. Only its own machine may know that name, so it is never resolved.
     let is_name = target_host.parse::<IpAddr>().is_err();
     let is_own_name = is_http && is_name && host_and_port.is_some() && host == context.node;
     let checked_host = if is_own_name { "localhost" } else { &target_host };

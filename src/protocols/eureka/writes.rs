@@ -3,7 +3,6 @@
 use axum::extract::Request;
 
 use roost_cluster::node::{Consistency, Node};
-use roost_core::policy::Kind;
 use roost_core::registry::{STATUS_DEFAULT, to_native_path};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, SessionId, ZnodePath, Zxid};
@@ -17,7 +16,7 @@ use super::limits::EUREKA_BODY_BYTES_MAX;
 use super::request::EurekaOperation;
 use super::{EurekaServer, increment};
 use crate::http_server::{BodyBudget, read_body};
-use crate::services::admin::{StatusChange, instance_overrides};
+use crate::services::admin::{StatusChange, has_overrides, instance_overrides};
 use crate::services::registration::{provider_path, register_in_order, renew_drained, set_run_id};
 use crate::services::{self, Caller, ServiceError, write};
 
@@ -156,7 +155,7 @@ async fn update_up_override(
     }
 
     let tree = node.local();
-    if tree.policies().has_none(Kind::Overrides) {
+    if !has_overrides(&tree) {
         return Ok(());
     }
 

@@ -3,7 +3,6 @@
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::registry::{CheckedService, OUT_OF_SERVICE, STARTING, STATUS_DEFAULT};
-use roost_core::system::{Drain, STARTS_HEALTHY_FIELD, WARMS_UP_AGAIN_FIELD};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, Op, ZnodePath, Zxid};
 
@@ -11,7 +10,8 @@ use super::instance::{BeatTimeouts, InstanceParams, strip_ordinal};
 use super::name::ServiceName;
 use super::{NacosServer, increment};
 use crate::services::registration::{
-    drained_paths, is_drained, mark_by_heartbeat, register_connected, renew_drained,
+    drained_paths, has_started_healthy, is_drained, mark_by_heartbeat, mark_healthy_start,
+    mark_repeated_warm_up, register_connected, renew_drained,
 };
 use crate::services::{self, Caller, ServiceError, write};
 
@@ -115,9 +115,9 @@ fn startup_op(tree: &Tree, path: &ZnodePath) -> Option<Op> {
     tree.update_registered_op(path, &registered)
 }
 
-/// Returns whether the registration or record at `path` is marked with `field`.
-fn has_mark(tree: &Tree, path: &ZnodePath, field: &str) -> bool {
-    tree.registered(path).is_some_and(|json| json[field] == true)
+/// Returns whether the registration at `path` has [`ENABLED_FIELD`].
+fn is_enabled_by_update(tree: &Tree, path: &ZnodePath) -> bool {
+    tree.registered(path).is_some_and(|json| json[ENABLED_FIELD] == true)
 }
 
 /// Records a heartbeat for an instance that a drain has removed, and returns whether there is one.
@@ -162,7 +162,7 @@ pub(super) async fn register(
         // A client repeats its original registration when it reconnects, which must not undo an
         // update.
         (Some(OUT_OF_SERVICE), Liveness::Connection { is_first: true, .. })
-            if is_ephemeral && has_mark(&tree, &path, ENABLED_FIELD) =>
+            if is_ephemeral && is_enabled_by_update(&tree, &path) =>
         {
             registration.status = Some(STATUS_DEFAULT.to_owned());
             registration.more.insert(ENABLED_FIELD.to_owned(), true.into());
@@ -171,15 +171,15 @@ pub(super) async fn register(
         // A drained provider that registers as unhealthy is leaving, and stays drained. If it may
         // also start that way, it may have restarted instead, so its drain ends at the deadline.
         (Some(STARTING), Liveness::Heartbeats) if is_drained(&tree, &path) => {
-            // After the deadline, only the drain's record knows how the provider has started.
-            let starts_healthy = has_mark(&tree, &path, STARTS_HEALTHY_FIELD)
-                || has_mark(&tree, &Drain::record_path(&path)?, STARTS_HEALTHY_FIELD);
-            let mark = if starts_healthy { STARTS_HEALTHY_FIELD } else { WARMS_UP_AGAIN_FIELD };
-            registration.more.insert(mark.to_owned(), true.into());
-            keeps_drain = starts_healthy && tree.has(Feature::WarmUpsInDrains);
+            if has_started_healthy(&tree, &path) {
+                mark_healthy_start(&mut registration);
+                keeps_drain = tree.has(Feature::WarmUpsInDrains);
+            } else {
+                mark_repeated_warm_up(&mut registration);
+            }
         }
         (None | Some(STATUS_DEFAULT | OUT_OF_SERVICE), Liveness::Heartbeats) if is_ephemeral => {
-            registration.more.insert(STARTS_HEALTHY_FIELD.to_owned(), true.into());
+            mark_healthy_start(&mut registration);
         }
         _ => {}
     }

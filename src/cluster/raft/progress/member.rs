@@ -6,7 +6,7 @@ use roost_core::limits::PEER_SILENCE_MS_MAX;
 use roost_core::types::{CatchUp, NodeId};
 
 use super::LogView;
-use crate::raft::retention::{Backlog, Retention};
+use crate::raft::retention::{MemberBacklog, Retention};
 
 /// Whether a member is gaining is judged by this much of the past, in milliseconds.
 const TREND_MS_MAX: u64 = 20_000;
@@ -256,9 +256,14 @@ impl MemberProgress {
 
     /// Returns what a member that is catching up has yet to receive. It would be spared the entries
     /// up to `snapshot_index` if it started over.
-    fn backlog(&self, snapshot_index: u64, log: &LogView<'_>, now_ms: u64) -> Option<Backlog> {
+    fn backlog(
+        &self,
+        snapshot_index: u64,
+        log: &LogView<'_>,
+        now_ms: u64,
+    ) -> Option<MemberBacklog> {
         let position = self.position().filter(|_| !self.is_abandoned)?;
-        Some(Backlog {
+        Some(MemberBacklog {
             position,
             unsent_bytes: self.transfer.map(|it| it.bytes.saturating_sub(it.sent_bytes)),
             covered_bytes: log.bytes_between(position, snapshot_index),
@@ -295,7 +300,7 @@ impl MemberProgress {
         None
     }
 
-    fn abandon(&mut self, node: NodeId, backlog: &Backlog, now_ms: u64) {
+    fn abandon(&mut self, node: NodeId, backlog: &MemberBacklog, now_ms: u64) {
         self.is_abandoned = true;
 
         // The rate of a member that hangs says nothing about what it can do afterwards.

@@ -52,7 +52,8 @@ async fn check_on_a_host_name_probes_its_allowed_addresses() {
     ] {
         let host = format!("{name}.example");
         let initial = if status == "passing" { "critical" } else { "passing" };
-        let check = json!({"HTTP": format!("http://{host}/"), "Interval": "1s", "Status": initial});
+        let url = format!("http://{host}/");
+        let check = json!({"HTTP": url, "Interval": "1s", "Timeout": "1s", "Status": initial});
         bed.register(json!({"Name": name, "Address": host, "Port": 80, "Check": check})).await;
 
         bed.node.advance_time(4_000).await;

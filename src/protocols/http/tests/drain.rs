@@ -250,7 +250,7 @@ async fn drains_and_subscribers_work_in_a_namespace() {
 const TEXTBOOK_LIST: &str = "/service/web/provider";
 
 /// Starts a cluster that has the textbook layout.
-async fn textbook_api() -> TestApi {
+pub(super) async fn textbook_api() -> TestApi {
     let mut tree = Tree::new();
     let level = Requirement::for_level(FEATURE_LEVEL_MAX).unwrap();
     let initialize = Op::Initialize { level, mode: ClusterMode::Strict };

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::TestApi;
+use super::drain::textbook_api;
 use super::event_ids::RawEvents;
 
 const LIST: &str = "/service/web/provider";
@@ -17,7 +18,7 @@ fn only_ann() -> Value {
 
 /// Starts a node whose service has a public instance in another list.
 async fn start() -> TestApi {
-    let api = TestApi::new().await;
+    let api = textbook_api().await;
     api.post("/v1/znodes/services/web/providers/public?parents=true", INSTANCE).await;
     api.post("/v1/znodes/service/web?parents=true", "").await;
     api

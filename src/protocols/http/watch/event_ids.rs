@@ -53,9 +53,9 @@ pub(super) fn append_id(out: &mut Vec<u8>, id: &dyn std::fmt::Display) {
 /// Returns whether a request may come from a released Python or JavaScript library, or from `roost
 /// bench`. For them, an event ends with its data, and a later ID belongs to the next event.
 ///
-/// They only use the IDs of `/v1/watch`. From version 0.8.0 on, they ask for keep-alives, and before
-/// that, they have no `User-Agent`. The libraries that need the ID last are never mistaken for
-/// them: they either bypass caches, or are built on `fetch`, which always names a language.
+/// They only use the IDs of `/v1/watch`. From version 0.8.0 on, they ask for keep-alives, and
+/// before that, they have no `User-Agent`. The libraries that need the ID last are never mistaken
+/// for them: they either bypass caches, or are built on `fetch`, which always names a language.
 pub(super) fn needs_id_first(request: &Parts) -> bool {
     let headers = &request.headers;
     request.uri.path() == "/v1/watch"

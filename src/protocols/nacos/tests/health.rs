@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use nix::errno::Errno;
 
+use roost_core::types::ClusterMode;
 use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::*;
@@ -57,6 +58,8 @@ const BEAT: &str = "PUT /nacos/v1/ns/instance/beat";
 async fn persistent_instances_are_checked_in_every_namespace() {
     let prober = Arc::new(FailingProber::default());
     let node = Node::with_prober(Tree::new(), Some(prober.clone())).await;
+    // Protective mode would hide the killed instances altogether.
+    node.cluster().set_mode(ClusterMode::Strict).await.unwrap();
     let fixture = NacosFixture::from_node(node);
     let cases = [
         ("public", "10.0.0.7", "80", false),

@@ -44,7 +44,7 @@ pub(crate) use harm::{Impact, may_know_all_services, registrations_via_node, vis
 pub(crate) use hidden::{is_hidden, is_placeholder, placeholder};
 pub(crate) use listed::{find_instance, list_patterns};
 pub(crate) use overrides::{
-    StatusChange, has_override_reason, instance_overrides, set_status, set_values,
+    StatusChange, has_override_reason, has_overrides, instance_overrides, set_status, set_values,
 };
 pub(crate) use simulation::{Simulation, deletion_impact};
 pub(crate) use undo::{

@@ -580,6 +580,11 @@ fn status_overrides(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, Servic
     Ok(names)
 }
 
+/// Returns whether there is any override. Takes O(1).
+pub(crate) fn has_overrides(tree: &Tree) -> bool {
+    !tree.policies().has_none(Kind::Overrides)
+}
+
 /// Returns whether the status of the instance at `path` comes from an override that has been written
 /// after the override `name` was created. An operator who created `name` meant to outrank older ones.
 fn has_later_status(tree: &Tree, path: &ZnodePath, name: &str) -> bool {

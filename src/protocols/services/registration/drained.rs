@@ -11,7 +11,10 @@ use roost_cluster::node::{Node, find_drain, on_behalf};
 use roost_core::access::Right;
 use roost_core::api::Registration;
 use roost_core::overrides;
-use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain, RUN_ID_FIELD, read_run_id};
+use roost_core::system::{
+    BY_HEARTBEAT_FIELD, DRAINS, Drain, RUN_ID_FIELD, STARTS_HEALTHY_FIELD, WARMS_UP_AGAIN_FIELD,
+    read_run_id,
+};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, SessionId, ZnodePath};
 
@@ -27,6 +30,25 @@ pub(crate) fn set_run_id(registration: &mut Registration, run_id: &str) {
 /// Marks a `registration` that a heartbeat has caused, so that its drain ends at the deadline.
 pub(crate) fn mark_by_heartbeat(registration: &mut Registration) {
     registration.more.insert(BY_HEARTBEAT_FIELD.to_owned(), true.into());
+}
+
+/// Marks the `registration` of a provider that needs no heartbeat to become healthy.
+pub(crate) fn mark_healthy_start(registration: &mut Registration) {
+    registration.more.insert(STARTS_HEALTHY_FIELD.to_owned(), true.into());
+}
+
+/// Marks the `registration` with which any other provider has become unhealthy during its drain.
+pub(crate) fn mark_repeated_warm_up(registration: &mut Registration) {
+    registration.more.insert(WARMS_UP_AGAIN_FIELD.to_owned(), true.into());
+}
+
+/// Returns whether the provider at `path` has had a [healthy start](mark_healthy_start). After the
+/// deadline of its drain, only the drain's record knows that.
+pub(crate) fn has_started_healthy(tree: &Tree, path: &ZnodePath) -> bool {
+    let has_mark = |path: &ZnodePath| {
+        tree.registered(path).is_some_and(|json| json[STARTS_HEALTHY_FIELD] == true)
+    };
+    has_mark(path) || Drain::record_path(path).is_ok_and(|record| has_mark(&record))
 }
 
 /// Returns the paths that start with `prefix` and have a drain, before or after its deadline.

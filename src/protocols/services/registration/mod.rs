@@ -25,8 +25,8 @@ mod sessionless;
 mod transaction;
 
 pub(crate) use drained::{
-    count_draining, drained_paths, drained_session, is_drained, mark_by_heartbeat, renew_drained,
-    set_run_id,
+    count_draining, drained_paths, drained_session, has_started_healthy, is_drained,
+    mark_by_heartbeat, mark_healthy_start, mark_repeated_warm_up, renew_drained, set_run_id,
 };
 pub(crate) use in_session::{
     IncarnationAt, declared_registration, deregister, deregistration_error, end_session, owner_of,
