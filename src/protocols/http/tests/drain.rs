@@ -211,6 +211,13 @@ async fn the_drain_of_a_dubbo_provider_can_be_seen_changed_and_ended_at_its_new_
 }
 
 #[tokio::test]
+async fn an_instance_whose_folder_is_gone_is_not_draining() {
+    let api = TestApi::new().await;
+    let response = api.send("DELETE /v1/drains?instance=/services/web/providers/a", &[], "").await;
+    assert_eq!(response.status, 404, "{}", response.json());
+}
+
+#[tokio::test]
 async fn drains_and_subscribers_work_in_a_namespace() {
     let api = TestApi::new().await;
     let (_, token) = api.open_session().await;

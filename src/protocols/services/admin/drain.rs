@@ -457,7 +457,14 @@ fn end_drain_ops(
     if hidden.is_none() && is_placeholder(tree, path) {
         return Err(not_draining());
     }
+
+    // Neither has a folder that was removed after its last instance.
     let path = hidden.as_ref().unwrap_or(path);
+    let is_folder_gone = path.parent_str().is_some_and(|folder| tree.get(folder).is_none());
+    let has_grant = || tree.may(&caller.authority, path.as_str(), Right::Register);
+    if is_folder_gone && has_grant() && find_drain(tree, path).is_none() {
+        return Err(not_draining());
+    }
     check_may_drain(node, tree, caller, path)?;
 
     let (record, _) = find_drain(tree, path).ok_or_else(not_draining)?;

@@ -585,8 +585,9 @@ pub(crate) fn has_overrides(tree: &Tree) -> bool {
     !tree.policies().has_none(Kind::Overrides)
 }
 
-/// Returns whether the status of the instance at `path` comes from an override that has been written
-/// after the override `name` was created. An operator who created `name` meant to outrank older ones.
+/// Returns whether the status of the instance at `path` comes from an override that has been
+/// written after the override `name` was created. An operator who created `name` meant to outrank
+/// older ones.
 fn has_later_status(tree: &Tree, path: &ZnodePath, name: &str) -> bool {
     let stat = |name: &str| Some(tree.get(override_path(name).ok()?.as_str())?.stat());
     let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
