@@ -192,6 +192,7 @@ impl MemberProgress {
         }
 
         if is_current {
+            self.failed_transfers = 0;
             let since_ms = *self.synced_since_ms.get_or_insert(now_ms);
             if now_ms - since_ms >= RECOVERED_MS {
                 self.times_outrun = 0;
