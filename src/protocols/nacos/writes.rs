@@ -173,12 +173,16 @@ pub(super) async fn register(
         (Some(STARTING), Liveness::Heartbeats) if is_drained(&tree, &path) => {
             if has_started_healthy(&tree, &path) {
                 mark_healthy_start(&mut registration);
-                keeps_drain = tree.has(Feature::WarmUpsInDrains);
+                keeps_drain = true;
             } else {
                 mark_repeated_warm_up(&mut registration);
             }
         }
-        (None | Some(STATUS_DEFAULT | OUT_OF_SERVICE), Liveness::Heartbeats) if is_ephemeral => {
+
+        // An earlier version would drop the mark, so every repeated registration would be a write.
+        (None | Some(STATUS_DEFAULT | OUT_OF_SERVICE), Liveness::Heartbeats)
+            if is_ephemeral && tree.has(Feature::WarmUpsInDrains) =>
+        {
             mark_healthy_start(&mut registration);
         }
         _ => {}
