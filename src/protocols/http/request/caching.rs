@@ -26,7 +26,15 @@ pub(crate) fn serves_lists(template: &str) -> bool {
 
 /// Returns whether a proxy may store the response to `request`.
 pub(super) fn is_storable(route: &RouteState, request: &Request) -> bool {
-    route.serves_lists && request.method().is_safe() && !is_browser(request.headers())
+    let demands_latest = || {
+        let mut fields = request.uri().query().unwrap_or_default().split('&');
+        fields.any(|field| field == "consistency=linearizable")
+    };
+
+    route.serves_lists
+        && request.method().is_safe()
+        && !is_browser(request.headers())
+        && !demands_latest()
 }
 
 /// Returns whether the client calls itself Mozilla, as all browsers do.

@@ -50,6 +50,12 @@ async fn a_stored_list_is_not_for_browsers_or_other_users() {
 }
 
 #[tokio::test]
+async fn a_proxy_may_not_store_a_list_that_has_to_be_linearizable() {
+    let response = TestApi::new().await.get("/v1/services?consistency=linearizable").await;
+    assert_eq!(response.header("cache-control"), Some("no-store"));
+}
+
+#[tokio::test]
 async fn a_proxy_may_neither_store_nor_compress_a_stream() {
     let api = TestApi::new().await;
     for request in ["GET /v1/services/web?watch=true", "GET /v1/children/?watch=true"] {
