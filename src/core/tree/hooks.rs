@@ -13,9 +13,12 @@
 //! The order of the calls decides which error a request gets, and the order of its events. Changing
 //! it needs a new feature level.
 //!
-//! Three general rules have a case for one of the parts, and keep it: the size limit for data
-//! ([`Tree::data_bytes_max`]), the removal of empty containers ([`Tree::remove_unless_guarding`]),
-//! and the [guards](super::Guard).
+//! A few general rules have a case for one of the parts, and keep it:
+//!
+//! - the size limit for data ([`Tree::data_bytes_max`]);
+//! - the removal of empty containers ([`Tree::remove_unless_guarding`]);
+//! - the [guards](super::Guard);
+//! - the state of a new key and the last use of a folder, which the store keeps in each znode.
 
 use super::apply::OpClient;
 use super::create::PendingZnode;

@@ -9,6 +9,11 @@
 //! - Each creation, deletion and write emits one event, in the order in which they happen.
 //!
 //! The store enforces no permissions, versions or limits on znodes. Its callers check those first.
+//! They also must not remove a session that has znodes, or change the owner of one. Only
+//! `show_past_znode` sets the invariants aside, on a copy that is thrown away.
+//!
+//! A znode has two fields for other parts, because they belong to its format and its hash: the
+//! state of a key, and the last use of a removable folder.
 //!
 //! The other parts of the tree index znodes by their paths and data, and must learn of each change
 //! to those. The store's methods for such changes are therefore private too. They are reached
