@@ -9,6 +9,7 @@ use axum::http::header::{CACHE_CONTROL, USER_AGENT, VARY};
 use axum::http::{HeaderMap, HeaderValue};
 
 use super::route::RouteState;
+use crate::http_server::parameters;
 
 /// Returns whether a route serves lists of instances. `template` has no namespace.
 ///
@@ -27,8 +28,9 @@ pub(crate) fn serves_lists(template: &str) -> bool {
 /// Returns whether a proxy may store the response to `request`.
 pub(super) fn is_storable(route: &RouteState, request: &Request) -> bool {
     let demands_latest = || {
-        let mut fields = request.uri().query().unwrap_or_default().split('&');
-        fields.any(|field| field == "consistency=linearizable")
+        parameters(request.uri()).iter().any(|(name, value)| {
+            name == "consistency" && value.trim().eq_ignore_ascii_case("linearizable")
+        })
     };
 
     route.serves_lists
