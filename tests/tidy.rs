@@ -446,6 +446,41 @@ fn editing_the_manual_or_the_console_compiles_nothing() {
     }
 }
 
+/// Returns whether a pattern in a `.dockerignore` file matches `path` or one of its folders.
+fn matches_docker_pattern(pattern: &str, path: &str) -> bool {
+    let wildcard = pattern.trim_start_matches("**/").trim_start_matches('*');
+    assert!(!wildcard.contains(['*', '?', '[']), "teach this test the pattern {pattern}");
+
+    let Some(name) = pattern.strip_prefix("**/") else {
+        return Path::new(path).starts_with(pattern);
+    };
+    path.split('/').any(|part| match name.strip_prefix('*') {
+        Some(ending) => part.ends_with(ending),
+        None => part == name,
+    })
+}
+
+#[test]
+fn the_context_of_the_image_has_the_source_and_the_manual_but_no_secrets() {
+    let text = read("packaging/container/Dockerfile.dockerignore");
+    let rules =
+        Vec::from_iter(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
+
+    // The last rule that matches decides.
+    let is_ignored = |path: &str| {
+        let matches = |rule: &&&str| matches_docker_pattern(rule.trim_start_matches('!'), path);
+        rules.iter().rfind(matches).is_some_and(|rule| !rule.starts_with('!'))
+    };
+
+    let needed = ["src", "docs", "config", "packaging"].into_iter().flat_map(|dir| files(dir, ""));
+    let missing = Vec::from_iter(needed.filter(|path| is_ignored(path)));
+    assert!(missing.is_empty(), "the image would be built without {missing:?}");
+
+    for secret in ["cluster/env", "other/login", "other/roost-1/node.key"] {
+        assert!(is_ignored(secret), "{secret}");
+    }
+}
+
 #[test]
 fn flush_async_is_called_nowhere() {
     for path in files("src", ".rs") {
