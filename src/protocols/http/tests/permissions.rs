@@ -1,10 +1,13 @@
 //! Tests who may send which request when authentication is required. Every operation in the OpenAPI
 //! document has a row in `permissions.txt`.
 
+use std::time::Duration;
+
 use axum::body::HttpBody;
 use serde_json::{Value, json};
 
 use roost_core::access::Right;
+use roost_net::testing::PollDeadline;
 
 use super::requests::{Request, lines, operations};
 use super::{TestApi, TestResponse};
@@ -281,6 +284,13 @@ async fn responses_do_not_depend_on_data_that_the_client_may_not_read() {
         let user = json!({"user": "stranger"}).to_string();
         let bearer = api.send("POST /v1/access/tokens", &ROOT, user).await.json();
         bearers.push(format!("Bearer {}", bearer["token"].as_str().unwrap()));
+
+        // A new leader reports no versions until it has asked the members for them.
+        let deadline = PollDeadline::start();
+        while api.node.cluster().status().await.unwrap().programs.is_empty() {
+            deadline.check();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     let mut mismatches = Vec::new();
