@@ -116,7 +116,7 @@ class Secure(unittest.TestCase):
             client.add_auth("digest", "bob:wrong")
 
     def test_the_password_of_a_removed_user_gives_nobody_else_its_znodes(self) -> None:
-        for name, password in ("kim", "battery staple"), ("lee", "12345678"), ("pat", "2024:987654"):
+        for name, password in ("kim", "battery staple"), ("lee", "12345678"), ("pat", "code:987654"):
             self.roost("access", "user", name, "--password-file", "-", stdin=f"{password}\n")
             self.roost("access", "grant", "write", "/ann/**", "--to", f"user:{name}", "--name", name)
             owner = self.connect(auth_data=[("digest", f"{name}:{password}")])

@@ -203,11 +203,13 @@ fn is_acl_only(server: &ZkServer, channel: &Channel, name: &str, password: &str)
 
 /// Returns whether `password` ends in the random number of a fencing identity. YARN appends one to
 /// its address as configured, which may lack a port or contain further colons. A shorter number
-/// only counts if it cannot be a user's password.
+/// only counts after a port, or if it cannot be a user's password.
 fn is_fencing_secret(password: &str) -> bool {
-    let number = password.rsplit_once(':').map_or(password, |(_, number)| number);
-    let is_random = number.len() >= RANDOM_NUMBER_CHARS_MIN;
-    number.parse::<i64>().is_ok() && (is_random || password.len() < PASSWORD_CHARS_MIN)
+    let (port, number) = password.rsplit_once(':').unwrap_or(("", password));
+    let is_unlike_a_password = number.len() >= RANDOM_NUMBER_CHARS_MIN
+        || port.parse::<u16>().is_ok()
+        || password.len() < PASSWORD_CHARS_MIN;
+    number.parse::<i64>().is_ok() && is_unlike_a_password
 }
 
 /// Returns whether `name` is that of a user or of the superuser.
