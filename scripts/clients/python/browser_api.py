@@ -170,7 +170,11 @@ class BrowserTest(unittest.TestCase):
         zxid = self.create(f"{FOLDER}/a")
 
         ids = page.call(FETCH_IDS, ZNODE_STREAMS[0])
-        self.assertEqual([each["number"] for each in ids], [str(zxid)] * 2)
+        numbers = [int(each["number"]) for each in ids]
+        self.assertEqual(numbers, [numbers[0]] * 2)
+
+        # The leader's own writes can follow that of the test.
+        self.assertIn(numbers[0], range(zxid, self.create("/later")))
         for each in ids:
             self.assertEqual(page.fetch(f"/v1/services/web?min_zxid={each['id']}")["status"], 200)
 
