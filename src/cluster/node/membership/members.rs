@@ -306,7 +306,7 @@ impl NodeCluster<'_> {
             self.fetch_replication_report()
         );
 
-        status.obstacle = self.write_obstacle(members.as_deref(), &replication).await;
+        status.obstacle = self.write_obstacle(members.as_deref(), replication).await;
         if let Ok(members) = members {
             status.members = members;
         }
@@ -341,7 +341,7 @@ impl NodeCluster<'_> {
     async fn write_obstacle(
         self,
         members: Result<&[MemberStatus], &Error>,
-        replication: &ReplicationReport,
+        mut replication: ReplicationReport,
     ) -> Option<String> {
         if self.node.cluster_id().is_none() {
             let warning = || self.node.inner.cluster.membership.survivors_warning();
@@ -359,12 +359,16 @@ impl NodeCluster<'_> {
         let voters = self.node.consensus().voters();
         if let Ok(members) = members
             && self.node.check_ready().is_ok()
-            && self.confirm_commits(members).await.is_some()
         {
-            return catch_up::describe_wait(replication, &voters, false);
+            if self.confirm_commits(members).await.is_some() {
+                return catch_up::describe_wait(&replication, &voters, false);
+            }
+
+            // The report is from before the wait, when a member that had just died still counted.
+            replication = self.fetch_replication_report().await;
         }
 
-        if let Some(wait) = catch_up::describe_wait(replication, &voters, true) {
+        if let Some(wait) = catch_up::describe_wait(&replication, &voters, true) {
             return Some(wait);
         }
         if let Some(own) = replication.catching_up.iter().find(|it| it.node == self.node.id()) {
