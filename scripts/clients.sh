@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Clients against three servers on this machine: real, unmodified ZooKeeper clients, those in clients/, the programs in
-# docs/INTEGRATION.md, and a browser with the web console.
+# docs/guides/REGISTER.md, and a browser with the web console.
 #
 #   scripts/clients.sh [--against roost|zookeeper] [--binary target/debug/roost] [--keep] [--strict] [SUITE…]
 #
@@ -111,7 +111,7 @@ suite() {
         install_roost_clients && ROOST_CLASS_PATH=$(java_class_path) TMPDIR=$work/roost "$python" "$here/python/manual.py"
         ;;
     roost-python) install_roost_clients && "$python" -W error "$here/python/roost_client.py" ;;
-    # Znodes, sessions and retries in the libraries, and the programs of docs/TEXTBOOK.md under faults.
+    # Znodes, sessions and retries in the libraries, and the programs of docs/guides/TEXTBOOK.md under faults.
     tree) install_roost_clients && cp "$here/node/tree.mjs" "$work/roost/" && "$python" "$here/python/tree.py" ;;
     # Deadlines, cancellation and a lock's writes in the libraries.
     calls) install_roost_clients && cp "$here/node/calls.mjs" "$work/roost/" && "$python" "$here/python/calls.py" ;;
@@ -147,7 +147,7 @@ suite() {
         install_roost_clients && cp "$here/node/balanced-client.mjs" "$work/roost/" &&
             cp "$here"/node/{browser,balanced-console}.mjs "$work/node/" && "$python" "$here/python/balancers.py"
         ;;
-    # The three libraries and the example of docs/LOCKS.md under long faults. The long run has to be named.
+    # The three libraries and the example of docs/guides/LOCKS.md under long faults. The long run has to be named.
     chaos | chaos:long)
         install_roost_clients && cp "$here/node/chaos-writer.mjs" examples/shards.mjs "$work/roost/" &&
             ROOST_CHAOS=$1 PYTHONPATH=$here/python "$python" -m chaos

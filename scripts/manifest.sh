@@ -7,6 +7,6 @@ cd "$(dirname "$0")/.."
 tools=$(scripts/install-kubernetes.sh)
 
 echo "# A secured cluster of three nodes, for any namespace. Replace the image roost:latest with yours before you apply it."
-echo "# If you run the manifest of version 0.6 or earlier, first follow the steps in docs/OPERATIONS_REFERENCE.md."
+echo "# If you run the manifest of version 0.6 or earlier, first follow the steps in docs/reference/OPERATIONS_REFERENCE.md."
 echo "# scripts/manifest.sh generates this file from the Helm chart."
 "$tools/helm" template roost packaging/helm/roost | sed '/^# Source: /d; s/ *$//'

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the Debian package on three machines and starts a cluster with the commands of docs/INSTALL.md. Each machine is this
+# Installs the Debian package on three machines and starts a cluster with the commands of docs/operations/INSTALL.md. Each machine is this
 # system with changes in memory and a network of its own, so nothing stays. Packages the program that `cargo test` or `cargo build`
 # has made, or the one that ROOST names.
 set -Eeuo pipefail
@@ -72,7 +72,7 @@ awk -v into="$machines/block" '
     inside && $0 == "```" language { count++; block = into count; next }
     /^```/ { block = ""; next }
     block { print >block }
-' docs/INSTALL.md docs/OPERATIONS_REFERENCE.md
+' docs/operations/INSTALL.md docs/reference/OPERATIONS_REFERENCE.md
 is() { [ "$2" = "$3" ] || failed "$1: '$2' instead of '$3'"; }
 is "blocks of shell in the manual" "$(find "$machines" -maxdepth 1 -name 'block*' | wc -l)" 12
 # block N MACHINE: runs one as a reader would who has chosen a number and a secret.
@@ -92,7 +92,7 @@ code() {
         !block { block = 1; count++ }
         count == wanted { sub(/^    (   )?/, ""); print; found = 1 }
         END { exit !found }
-    ' "docs/$1.md" || failed "docs/$1.md has no block $3 below \"$2\""
+    ' docs/*/"$1.md" || failed "$1.md has no block $3 below \"$2\""
 }
 block 1 base >"$dir/apt.log" 2>&1 || failed "the package is not installed: $(cat "$dir/apt.log")"
 is "the configuration" "$(on base stat -c '%U:%G %a' /etc/roost/node.toml)" "root:roost 640"

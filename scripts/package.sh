@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds packages of this checkout in target/packages. docs/INSTALL.md says how to install them.
+# Builds packages of this checkout in target/packages. docs/operations/INSTALL.md says how to install them.
 #
 #     scripts/package.sh                    those of the server: deb tar crate
 #     scripts/package.sh deb                only a Debian package

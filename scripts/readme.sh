@@ -114,11 +114,12 @@ says 8 '"Address":"192.0.2.2"'
 stop_dev
 export no_proxy=127.0.0.1
 
-# On every other page, each command has to succeed against a fresh cluster. scripts/package-test.sh runs docs/INSTALL.md.
+# On every other page, each command has to succeed against a fresh cluster. scripts/package-test.sh runs docs/operations/INSTALL.md.
 pages=()
-for file in $(grep -l '^```sh$' docs/*.md); do
-    page=$(basename "$file" .md)
-    [ "$page" != INSTALL ] || continue
+for file in $(grep -l '^```sh$' docs/*.md docs/*/*.md); do
+    page=${file#docs/}
+    page=${page%.md}
+    [ "$page" != operations/INSTALL ] || continue
     for tool in dig etcdctl jq; do
         if ! command -v "$tool" >/dev/null && grep -qw "$tool" "$file"; then
             echo "readme: $tool is not installed: $file is skipped"

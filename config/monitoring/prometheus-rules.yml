@@ -1,5 +1,5 @@
 # Alerts for roost. Scrape /metrics of every node in a job whose name begins with "roost", and load this file with `rule_files`.
-# docs/MONITORING.md explains how to use them. One job may scrape several clusters: `roost_cluster_info` identifies each node's cluster.
+# docs/operations/MONITORING.md explains how to use them. One job may scrape several clusters: `roost_cluster_info` identifies each node's cluster.
 groups:
   - name: roost
     rules:
@@ -119,7 +119,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is stuck {{ $labels.stage }}"
-          description: "The node is running but makes no progress. Restart no other node, and see docs/TROUBLESHOOTING.md#a-node-is-stuck."
+          description: "The node is running but makes no progress. Restart no other node, and see docs/operations/TROUBLESHOOTING.md#a-node-is-stuck."
           console: *console
       - alert: RoostTwoLeaders
         expr: max by (job, cluster_id) (roost_problems{problem="two_leaders"} * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
@@ -238,7 +238,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has reached {{ $value | humanizePercentage }} of the limit for {{ $labels.limit }}"
-          description: "Requests beyond the limit are rejected. docs/LIMITS.md lists the limits."
+          description: "Requests beyond the limit are rejected. docs/reference/LIMITS.md lists the limits."
           console: *console
       - alert: RoostProvidersSilent
         expr: max by (job, cluster_id) (roost_suspect_sessions * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
@@ -299,7 +299,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The site {{ $labels.site_name }} is unreachable"
-          description: "Its instances are still listed here, and may be out of date. `roost sites` shows the last error (docs/SITES.md)."
+          description: "Its instances are still listed here, and may be out of date. `roost sites` shows the last error (docs/operations/SITES.md)."
           console: *console
       - alert: RoostSiteFailover
         # Some services only ever run in another site, so this fires when the number grows.
@@ -328,7 +328,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Replace the certificate files; the node reloads them without a restart (docs/SECURITY.md)."
+          description: "Replace the certificate files; the node reloads them without a restart (docs/operations/SECURITY.md)."
           console: *console
       - alert: RoostCertificateFilesUnusable
         expr: roost_tls_files_unusable == 1

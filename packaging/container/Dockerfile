@@ -2,7 +2,7 @@
 #
 #   git archive HEAD | docker build --file packaging/container/Dockerfile --tag roost -
 #
-# docs/INSTALL.md says how to run it.
+# docs/operations/INSTALL.md says how to run it.
 
 # The version of Rust that the gate tests, and that builds the other packages of a release.
 FROM rust:1.95.0-slim-trixie AS build

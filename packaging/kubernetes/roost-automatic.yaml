@@ -1,5 +1,5 @@
 # A secured cluster of three nodes, for any namespace. Replace the image roost:latest with yours before you apply it.
-# If you run the manifest of version 0.6 or earlier, first follow the steps in docs/OPERATIONS_REFERENCE.md.
+# If you run the manifest of version 0.6 or earlier, first follow the steps in docs/reference/OPERATIONS_REFERENCE.md.
 # scripts/manifest.sh generates this file from the Helm chart.
 ---
 apiVersion: policy/v1
@@ -281,7 +281,7 @@ spec:
                         if [ "$now" -ge "$next_report" ]; then
                             next_report=$((now + 60))
                             echo "$POD_NAME keeps running, because the cluster would lose its quorum without it." \
-                                "Repair or delete the pod that is down: see docs/KUBERNETES.md#upgrade" >>/proc/1/fd/2
+                                "Repair or delete the pod that is down: see docs/operations/KUBERNETES.md#upgrade" >>/proc/1/fd/2
                         fi
                         sleep 1
                     done
@@ -391,7 +391,7 @@ spec:
             - name: RESET_MESSAGE
               value: |
                 Refusing to generate a new cluster secret and CA: the cluster exists, but the Secret roost has lost its keys.
-                If a secret operator manages that Secret, give it another one, and set existingSecret (docs/KUBERNETES.md#choose-the-password).
+                If a secret operator manages that Secret, give it another one, and set existingSecret (docs/operations/KUBERNETES.md#choose-the-password).
                 Restore your copy of the Secret, or copy the keys back from a running pod, and then upgrade again:
                 kubectl -n $(ROOST_KUBERNETES_NAMESPACE) exec roost-0 -- sh -c 'cd /etc/roost; printf "apiVersion: v1\nkind: Secret\nmetadata: {name: roost}\ndata:\n"; for key in secrets.toml login ca.crt node.crt node.key; do echo "  $key: $(base64 -w0 $key)"; done' | kubectl -n $(ROOST_KUBERNETES_NAMESPACE) apply --server-side --force-conflicts -f -
           resources:

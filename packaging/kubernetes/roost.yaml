@@ -1,4 +1,4 @@
-# A secured cluster of three nodes in the namespace `default`. docs/OPERATIONS_REFERENCE.md says how to create it, and first the secret
+# A secured cluster of three nodes in the namespace `default`. docs/reference/OPERATIONS_REFERENCE.md says how to create it, and first the secret
 # `roost` with the files of a node. Before you apply this file, replace the name of the image.
 # The names of the nodes, such as roost-0.roost-nodes. They must exist before the nodes are ready.
 apiVersion: v1

@@ -19,7 +19,7 @@ the other conditions, these start on every node:
     1 HTTP stream         Watches a znode.
     HTTP requests         A read and a write per second with a 5 s timeout, and health checks.
 
-Lock holders have their own rows, because a guarantee in docs/CONSISTENCY.md makes a node hold back
+Lock holders have their own rows, because a guarantee in docs/guides/GUARANTEES.md makes a node hold back
 its replies to them. Counts that are zero for both binaries are not printed. Two marks can appear:
 
     WORSE   NEW is worse than OLD, by more than the noise that imperfect/rows.py allows.

@@ -21,7 +21,7 @@ sed 1q "$machines/certificates" | follow 4
 for n in 1 2 3 4; do sed "1d; s/roost-1 10.0.0.1/roost-$n 10.77.0.$n/" "$machines/certificates" | follow 4; done
 encrypt() { # encrypt N: gives a node its certificate.
     cp "$(home 4)"/certs/{ca.crt,"roost-$1".*} "$(home "$1")"
-    sed -n 's/.*`\(install -g roost [^`]*\)`.*/\1/p' docs/SECURITY.md | sed "s/roost-1/roost-$1/" | follow "$1"
+    sed -n 's/.*`\(install -g roost [^`]*\)`.*/\1/p' docs/operations/SECURITY.md | sed "s/roost-1/roost-$1/" | follow "$1"
 }
 for n in 1 2 3; do
     encrypt "$n"
@@ -50,7 +50,7 @@ is "the voters" "$(grep -cE '^[124] +(leader|voter) ' "$machines/guide")" 3
 stays "after a machine is replaced"
 
 # As cron does it, without a login.
-backup=$(sed -n 's/^    0 3 \* \* \*  root  roost //p' docs/BACKUP.md)
+backup=$(sed -n 's/^    0 3 \* \* \*  root  roost //p' docs/operations/BACKUP.md)
 # shellcheck disable=SC2086
 roost 1 $backup >/dev/null
 for n in 1 2 4; do control "$n" stop roost; done
@@ -62,8 +62,8 @@ code BACKUP Restore 1 | sed 1q | follow 1
 until [ -n "$(incarnation 2>/dev/null)" ]; do sleep 0.1; done
 echo 'roost create /restored' | follow 1
 
-for part in "MONITORING/Alerts and graphs" OPERATIONS/Quotas PROTECTION/Policies "PROTECTION/Health probes" "PROTECTION/Admission rules" \
-    NOTIFY/Notifications "SERVICES/Curator and Spring Cloud" "SERVICES/A layout of your own" \
+for part in "MONITORING/Alerts and graphs" OPERATIONS/Quotas POLICIES/Policies "POLICIES/Health probes" "POLICIES/Admission rules" \
+    NOTIFICATIONS/Notifications "SERVICES/Curator and Spring Cloud" "SERVICES/A layout of your own" \
     "TRAFFIC/Change weight, status or labels" "TRAFFIC/Remove crashed instances sooner"; do
     # The admission rules of the manual refuse the instances that this test has registered.
     code "${part%%/*}" "${part#*/}" 1 | sed '/"who"/s/ --reason / --force --reason /' | follow 1

@@ -465,7 +465,12 @@ async fn confirm_clients_at_risk(
         _ => format!("{at_risk} clients are connected and would be cut off. {}", advice(&clients)),
     };
 
-    confirm::confirm(context, &format!("{message} (docs/SECURITY.md)"), "Change it anyway?", force)
+    confirm::confirm(
+        context,
+        &format!("{message} (docs/operations/SECURITY.md)"),
+        "Change it anyway?",
+        force,
+    )
 }
 
 /// Describes the nodes whose clients are unknown.

@@ -396,7 +396,7 @@ pub(super) fn status_table(
         }
     };
     if digests.iter().flatten().any(|status| status.is_full) {
-        out += "FULL: the cluster rejects new data. Delete data or raise the limit (docs/CAPACITY.md)\n";
+        out += "FULL: the cluster rejects new data. Delete data or raise the limit (docs/operations/CAPACITY.md)\n";
     }
     if let Some(blocks @ 1..) = digests.iter().flatten().map(|status| status.blocks).max() {
         let clients = counted(blocks as usize, "client");

@@ -48,7 +48,7 @@ pub(super) async fn execute(args: RecoverArgs, global: &GlobalArgs) -> Result<()
     if !config.membership.is_automatic() {
         return Err(local(
             "this node has a fixed id: stop it, and use `roost backup --offline` and `roost \
-             restore` instead (docs/BACKUP.md)",
+             restore` instead (docs/operations/BACKUP.md)",
         ));
     }
 

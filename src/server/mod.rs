@@ -379,7 +379,7 @@ fn warn_if_insecure(options: &NodeOptions) {
     if let Some(weakness) = options.secret.weakness() {
         tracing::warn!(
             "cluster.{weakness}, so anyone who can reach the peer port can join the cluster: \
-                 replace it with the output of `openssl rand -hex 32` (see docs/SECURITY.md)"
+                 replace it with the output of `openssl rand -hex 32` (see docs/operations/SECURITY.md)"
         );
     }
 
@@ -443,7 +443,7 @@ async fn warn_if_unauthenticated(node: Node) {
     if !node.local().access().are_logins_required() {
         tracing::warn!(
             "authentication is not required, so anyone who can reach this node has full \
-                 access: see docs/SECURITY.md"
+                 access: see docs/operations/SECURITY.md"
         );
     }
 }

@@ -1,5 +1,5 @@
 //! What each protocol responds on a node without a quorum, in both of the cluster's modes.
-//! `docs/CONSISTENCY.md` has the same table.
+//! `docs/guides/GUARANTEES.md` has the same table.
 
 use std::net::TcpListener;
 

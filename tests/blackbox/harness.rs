@@ -39,7 +39,8 @@ pub(crate) const UNTIL_PARENT_EXITS: [&str; 3] = if cfg!(target_os = "linux") {
     ["sh", "-c", "while kill -0 $PPID; do sleep 1; done"]
 };
 
-/// Reads a page in `docs/`. Embedding it would recompile the tests after every edit.
+/// Reads a page in `docs/`, such as `guides/SDK`. Embedding it would recompile the tests after
+/// every edit.
 pub(crate) fn manual_page(name: &str) -> String {
     fs::read_to_string(format!("{}/docs/{name}.md", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }

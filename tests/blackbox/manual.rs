@@ -1,5 +1,5 @@
-//! Compiles the code samples in docs/SDK.md, docs/INTEGRATION.md and docs/LOCKS.md, and those of
-//! the released version, which must keep compiling.
+//! Compiles the code samples in docs/guides/SDK.md, docs/guides/REGISTER.md and
+//! docs/guides/LOCKS.md, and those of the released version, which must keep compiling.
 //!
 //! The samples in this file must match the manual exactly, apart from whitespace.
 
@@ -181,7 +181,9 @@ fn normalize(text: &str) -> String {
 
 #[test]
 fn the_code_of_the_manual_compiles() {
-    let manual = ["SDK", "INTEGRATION", "LOCKS", "TEXTBOOK"].map(manual_page).concat();
+    let manual = ["guides/SDK", "guides/REGISTER", "guides/LOCKS", "guides/TEXTBOOK"]
+        .map(manual_page)
+        .concat();
     let compiled = normalize(include_str!("manual.rs")) + &normalize(include_str!("sdk_tree.rs"));
     let compiled = compiled + &normalize(include_str!("../../examples/grpc/src/lib.rs"));
 

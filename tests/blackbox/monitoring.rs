@@ -17,7 +17,7 @@ const DASHBOARD: &str = include_str!("../../config/monitoring/grafana-dashboard.
 /// its token.
 async fn create_prometheus_user(endpoints: &str, admin: &str) -> String {
     let mut token = String::new();
-    let manual = manual_page("MONITORING");
+    let manual = manual_page("operations/MONITORING");
     let commands = manual.lines().filter_map(|line| line.strip_prefix("    roost access "));
     for command in commands {
         let words = shlex::split(&format!("access {command}")).unwrap();

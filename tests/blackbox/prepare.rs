@@ -175,12 +175,12 @@ async fn a_cluster_that_is_installed_and_used_by_the_manual_has_no_warning() {
     .await;
 
     // Run the manual's commands for the first applications.
-    let manual = manual_page("INSTALL");
+    let manual = manual_page("operations/INSTALL");
     let (_, section) = manual.split_once("## Connect ").unwrap();
     let (section, _) = section.split_once("\n## ").unwrap();
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let [grant, provide, look_up, _doctor] = blocks.collect::<Vec<_>>()[..] else {
-        panic!("the steps in docs/INSTALL.md have changed");
+        panic!("the steps in docs/operations/INSTALL.md have changed");
     };
     let shell = |block: &str| {
         let bin = Path::new(ROOST).parent().unwrap().display();

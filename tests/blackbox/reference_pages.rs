@@ -1,5 +1,5 @@
-//! Keeps the generated reference pages in `docs/` up to date, so that they can be read in the
-//! repository.
+//! Keeps the generated reference pages in `docs/reference/` up to date, so that they can be read in
+//! the repository.
 //!
 //! After changing a help text, an API description, a limit or a metric, regenerate them:
 //!
@@ -28,7 +28,8 @@ fn committed_pages_match_the_generated_text() {
     let mut generated_pages = 0;
     let mut stale = Vec::new();
 
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs")).unwrap() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
+    for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let Some(name) = path.file_name().unwrap().to_str().unwrap().strip_suffix(".md") else {
             continue;

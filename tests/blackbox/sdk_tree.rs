@@ -1,5 +1,5 @@
 //! Tests the Rust SDK's sessions and followed children, and runs the Rust programs of
-//! docs/TEXTBOOK.md as processes.
+//! docs/guides/TEXTBOOK.md as processes.
 
 use std::env;
 use std::process::Command;

@@ -100,7 +100,7 @@ async fn placeholder_secret_blocks_init_but_only_warns_in_an_existing_cluster() 
 /// Parses the rotation steps from the manual. Each step is the value of `cluster.secret`, and of
 /// `cluster.other_secret` if it is set.
 fn rotation_steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
-    let manual = manual_page("SECURITY");
+    let manual = manual_page("operations/SECURITY");
     let (_, section) = manual.split_once("### Rotate the cluster's secret").unwrap();
     assert!(
         section.contains("Before step 3, copy `metrics-credential` and `backup-credential` again")

@@ -30,8 +30,8 @@ Scenario = Callable[[Release], None]
 
 MANIFEST = Path("packaging/kubernetes/roost-automatic.yaml")
 RELEASED_MANIFEST = Path("packaging/kubernetes/roost.yaml")
-MIRROR_MANUAL = "docs/KUBERNETES_MIRROR.md"
-UPGRADE_NOTES = "docs/OPERATIONS_REFERENCE.md"
+MIRROR_MANUAL = "docs/operations/KUBERNETES_MIRROR.md"
+UPGRADE_NOTES = "docs/reference/OPERATIONS_REFERENCE.md"
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
 # The settings that a new release got from the chart of version 0.9.0, and those that it gets today.
@@ -844,7 +844,7 @@ def the_released_manifest_upgrades_in_place(release: Release) -> None:
         release.wait_for_voters(3)
 
 
-def commands_in_manual(heading: str, page: str = "docs/KUBERNETES.md") -> list[str]:
+def commands_in_manual(heading: str, page: str = "docs/operations/KUBERNETES.md") -> list[str]:
     section = Path(page).read_text().split(f"# {heading}\n")[1].split("\n#")[0]
     return re.findall(r"```bash\n(.*?)```", section, re.DOTALL)
 

@@ -216,7 +216,7 @@ tests:
           - exp_labels: {severity: critical, job: roost, instance: a, stage: syncing}
             exp_annotations:
               summary: "a is stuck syncing"
-              description: "The node is running but makes no progress. Restart no other node, and see docs/TROUBLESHOOTING.md#a-node-is-stuck."
+              description: "The node is running but makes no progress. Restart no other node, and see docs/operations/TROUBLESHOOTING.md#a-node-is-stuck."
               console: http://a/ui/nodes
   - name: two leaders with one cluster id are a critical alert without delay
     interval: 1m
@@ -343,7 +343,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, instance: a, limit: sessions}
             exp_annotations:
               summary: a has reached 90% of the limit for sessions
-              description: Requests beyond the limit are rejected. docs/LIMITS.md lists the limits.
+              description: Requests beyond the limit are rejected. docs/reference/LIMITS.md lists the limits.
               console: ""
   - name: a service lost some providers, and another one all
     interval: 15s
@@ -403,7 +403,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, instance: a}
             exp_annotations:
               summary: The TLS certificate of a expires in 10d 0h 0m 0s
-              description: Replace the certificate files; the node reloads them without a restart (docs/SECURITY.md).
+              description: Replace the certificate files; the node reloads them without a restart (docs/operations/SECURITY.md).
               console: ""
       # A new cluster has 50 hours for its first backup.
       - {eval_time: 10m, alertname: RoostBackupOld}
@@ -541,7 +541,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, cluster_id: one, site_name: east}
             exp_annotations:
               summary: The site east is unreachable
-              description: "Its instances are still listed here, and may be out of date. `roost sites` shows the last error (docs/SITES.md)."
+              description: "Its instances are still listed here, and may be out of date. `roost sites` shows the last error (docs/operations/SITES.md)."
               console: http://a/ui/
       - eval_time: 20m
         alertname: RoostSiteFailover

@@ -23,7 +23,7 @@ system beats another and is beaten by none, and *italic* in the opposite case. A
 to measure.
 
 An error that outlasts its run counts only until the end of the run. If providers are missing or dead ones are listed at
-the end, the lists never recovered. Before you quote a figure, read the [method and limits](PERFORMANCE.md#method-and-limits).
+the end, the lists never recovered. Before you quote a figure, read the [method and limits](../docs/PERFORMANCE.md#method-and-limits).
 ";
 
 /// Renders a table with all metrics for each scenario and workload, and one with the safety

@@ -378,13 +378,13 @@ mod tests {
     #[test]
     fn the_published_tables_and_chart_match_their_results() {
         let read = |extension: &str| {
-            let path = format!("{}/../docs/FAULTS.{extension}", env!("CARGO_MANIFEST_DIR"));
+            let path = format!("{}/../benchmarks/FAULTS.{extension}", env!("CARGO_MANIFEST_DIR"));
             std::fs::read_to_string(path).unwrap()
         };
 
         let results: Results = read("jsonl").parse().unwrap();
         let is_current = markdown(&results) == read("md") && chart(&results) == read("svg");
-        assert!(is_current, "run `roost-jepsen render docs/FAULTS.jsonl`");
+        assert!(is_current, "run `roost-jepsen render benchmarks/FAULTS.jsonl`");
     }
 
     #[test]

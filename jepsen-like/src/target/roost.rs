@@ -165,7 +165,7 @@ impl System for Roost {
         match self.access {
             AccessMode::Tuned => format!(
                 "{common} Clients speak ZooKeeper's protocol. A `disconnect` policy ends a session {GRACE_MS} ms after its client has closed the \
-                 connection, as the manual recommends for crashed providers (docs/TRAFFIC.md)."
+                 connection, as the manual recommends for crashed providers (docs/guides/TRAFFIC.md)."
             ),
             _ => common.into(),
         }

@@ -24,7 +24,7 @@ while node=$(sed 's/.*"node":\([0-9]*\).*/\1/' /var/lib/roost/member); do
     if [ "$now" -ge "$next_report" ]; then
         next_report=$((now + 60))
         echo "$POD_NAME keeps running, because the cluster would lose its quorum without it." \
-            "Repair or delete the pod that is down: see docs/KUBERNETES.md#upgrade" >>/proc/1/fd/2
+            "Repair or delete the pod that is down: see docs/operations/KUBERNETES.md#upgrade" >>/proc/1/fd/2
     fi
     sleep 1
 done

@@ -1,4 +1,4 @@
-# docs/KUBERNETES.md explains how to install and operate this chart.
+# docs/operations/KUBERNETES.md explains how to install and operate this chart.
 
 # As a subchart, this can be the `condition` of the dependency. The chart itself ignores it.
 enabled: true
@@ -42,7 +42,7 @@ service:
 # writes to it. Empty generates a password. Needs roost 0.8.0 or later.
 existingSecret: ""
 
-# Additional settings from docs/CONFIGURATION.md, by section, such as `zk: {tls: optional}`.
+# Additional settings from docs/reference/CONFIGURATION.md, by section, such as `zk: {tls: optional}`.
 config: {}
 
 tls:
@@ -83,7 +83,7 @@ shutdown:
   waitSeconds: 3600
 
 # Copies the pods of the Services with the label roost/mirror=true into roost, as described in
-# docs/KUBERNETES_MIRROR.md. Needs roost 0.8.0 or later.
+# docs/operations/KUBERNETES_MIRROR.md. Needs roost 0.8.0 or later.
 mirror:
   enabled: false
   replicas: 2

@@ -30,7 +30,7 @@ CONFIG_PATH = "/config"
 
 
 class Role(enum.Enum):
-    # Holds an ephemeral znode that is not an instance. Guarantee 17 in docs/CONSISTENCY.md makes
+    # Holds an ephemeral znode that is not an instance. Guarantee 17 in docs/guides/GUARANTEES.md makes
     # a node hold back its replies to such a client while a heartbeat is unconfirmed.
     LOCK_HOLDER = enum.auto()
     # Holds a service instance.

@@ -35,8 +35,8 @@ SECTIONS: tuple[type[Section], ...] = (
 # Paths in the repository. The raw results are not in docs, because roost embeds every file there.
 PAGE = "docs/PERFORMANCE.md"
 README = "README.md"
-CAPACITY = "docs/CAPACITY.md"
-COMPARED = "docs/COMPARED.md"
+CAPACITY = "docs/operations/CAPACITY.md"
+COMPARED = "docs/guides/COMPARED.md"
 RESULTS = "benchmarks"
 METHOD = "benchmarks/README.md"
 

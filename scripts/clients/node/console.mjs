@@ -1066,7 +1066,7 @@ async function draw(folder) {
         await page.waitForFunction(() => !document.querySelector('main .waiting'));
         await page.screenshot({ path: `${folder}/${name}-${look}.png`, fullPage: true });
       };
-      // overview-light.png is docs/console.png.
+      // overview-light.png is docs/images/console.png.
       await visit(`ui/${path.replaceAll('shop', 'storefront').replace('10.0.0.1', '10.0.1.7') || '?incident=payments'}`, save, options);
     }
   }

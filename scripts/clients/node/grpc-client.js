@@ -1,4 +1,4 @@
-// Calls a service again and again, and prints who has answered, or why nobody has, as the program in docs/XDS.md.
+// Calls a service again and again, and prints who has answered, or why nobody has, as the program in docs/compatibility/XDS.md.
 //
 //     node grpc-client.js TARGET
 const grpc = require('@grpc/grpc-js');

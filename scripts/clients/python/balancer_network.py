@@ -17,7 +17,7 @@ import tempfile
 
 from suite import PATIENCE_S, wait_for
 
-GUIDE = (pathlib.Path(__file__).parents[3] / "docs/LOAD_BALANCER.md").read_text()
+GUIDE = (pathlib.Path(__file__).parents[3] / "docs/operations/LOAD_BALANCER.md").read_text()
 WORK = pathlib.Path(os.environ["work"])
 NODES = (1, 2, 3)
 PORT = 8081

@@ -1,4 +1,4 @@
-"""roost's own clients behind HAProxy and nginx, which are configured as in docs/LOAD_BALANCER.md.
+"""roost's own clients behind HAProxy and nginx, which are configured as in docs/operations/LOAD_BALANCER.md.
 
 Every kind of client runs behind both balancers at once. Under a fault, nothing may expire, end or be misreported that would
 not without a balancer. `roost run`, `roost lock` and `roost render` stand for the Rust SDK, on which they are built.

@@ -1,4 +1,4 @@
-"""nginx with the cache settings of docs/HTTP.md, in front of a node that stops."""
+"""nginx with the cache settings of docs/guides/HTTP.md, in front of a node that stops."""
 
 import os
 import pathlib
@@ -12,7 +12,7 @@ from dev_cluster import DevCluster
 from suite import PATIENCE_S, main, wait_for
 
 NGINX = pathlib.Path(os.environ["work"]) / "nginx/usr/sbin/nginx"
-PAGE = pathlib.Path(__file__).parents[3] / "docs/HTTP.md"
+PAGE = pathlib.Path(__file__).parents[3] / "docs/guides/HTTP.md"
 (CACHE_SETTINGS,) = re.findall(r"^```nginx\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
 
 # Each request has the offset of its protocol's port.

@@ -42,7 +42,7 @@ class Registration(NamedTuple):
 
 
 def registrations(port: int) -> list[Registration]:
-    """Returns the registration of one provider in every format that docs/ETCD.md lists."""
+    """Returns the registration of one provider in every format that docs/compatibility/ETCD.md lists."""
     address = f"{HOST}:{port}"
 
     def kratos(weight: int) -> str:

@@ -18,7 +18,7 @@ from suite import PATIENCE_S, main
 
 GENERATOR = pathlib.Path(openapi_generator_cli.__file__).with_name("openapi-generator.jar")
 PROGRAMS = pathlib.Path(__file__).resolve().parent.parent / "openapi"
-MANUAL = PROGRAMS.parents[2] / "docs/HTTP.md"
+MANUAL = PROGRAMS.parents[2] / "docs/guides/HTTP.md"
 GO = pathlib.Path(os.environ["work"]) / "go/bin/go"
 # With these, the standard library is already compiled.
 GO_SETTINGS = PROGRAMS.parent / "go/settings.sh"

@@ -1,4 +1,4 @@
-"""Moves a Kafka broker with SASL and ACLs from ZooKeeper to roost, by the steps in docs/MIGRATION_ZOOKEEPER.md."""
+"""Moves a Kafka broker with SASL and ACLs from ZooKeeper to roost, by the steps in docs/compatibility/MIGRATION_ZOOKEEPER.md."""
 
 import subprocess
 

@@ -24,7 +24,7 @@ import roost
 from kazoo.client import KazooClient
 from suite import ADDRESSES, HTTP_ADDRESSES, PATIENCE_S, control, kill, leader, main, start, wait_for
 
-GUIDE = (pathlib.Path(__file__).parents[3] / "docs/LOCKS.md").read_text()
+GUIDE = (pathlib.Path(__file__).parents[3] / "docs/guides/LOCKS.md").read_text()
 # JavaScript finds the library above this directory.
 PROGRAMS = pathlib.Path(os.environ["work"], "roost")
 

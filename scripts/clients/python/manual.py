@@ -1,4 +1,4 @@
-"""The programs at the beginning of docs/INTEGRATION.md, as a reader pastes them. tests/blackbox/manual.rs compiles the one in Rust."""
+"""The programs at the beginning of docs/guides/REGISTER.md, as a reader pastes them. tests/blackbox/manual.rs compiles the one in Rust."""
 
 import contextlib
 import http.client
@@ -15,8 +15,8 @@ import unittest
 from suite import ADDRESSES, HTTP_ADDRESSES, PATIENCE_S, main, wait_for
 
 HERE = pathlib.Path(__file__).parent
-DOCS = HERE.parents[2] / "docs"
-PAGE = DOCS / "INTEGRATION.md"
+DOCS = HERE.parents[2] / "docs/guides"
+PAGE = DOCS / "REGISTER.md"
 PROGRAMS = dict(re.findall(r"^\*\*(\w+)\*\*.*?^```\w+\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE))
 # Those of `roost dev`, which the page names.
 PLACES = {f"127.0.0.1:{8081 + n}": HTTP_ADDRESSES[n % len(HTTP_ADDRESSES)] for n in range(3)}

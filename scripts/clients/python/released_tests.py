@@ -21,8 +21,8 @@ CHECKOUT = os.environ.get("ROOST_CHECKOUT", ROOT)
 SUITES = {
     "python/roost_client.py": [],
     "node/roost-client.mjs": [],
-    "python/locks.py": ["../../docs/LOCKS.md"],
-    "python/tree.py": ["node/tree.mjs", "../../docs/TEXTBOOK.md"],
+    "python/locks.py": ["../../docs/guides/LOCKS.md"],
+    "python/tree.py": ["node/tree.mjs", "../../docs/guides/TEXTBOOK.md"],
     "python/calls.py": [
         "python/calls_program.py",
         "node/calls.mjs",
@@ -83,6 +83,10 @@ def javascript_command(file):
 def read_code(root, name):
     """Returns a file's text or, for a page of the manual, its code samples."""
     file = root / "scripts/clients" / name
+    if not file.exists():
+        # Until 0.13.0, docs/ had no folders.
+        file = root / "scripts/clients" / name.replace("docs/guides/", "docs/")
+
     text = file.read_text() if file.exists() else ""
     return text.split("```")[1::2] if file.suffix == ".md" else text
 

@@ -27,7 +27,7 @@ class OrdinaryWork(RolesTest):
 
     def test_curator_consumers_outlive_the_folders_of_their_service(self) -> None:
         self.add_service("web")
-        self.admin.ok(manual_commands("SECURITY.md", "access grant follow /zookeeper")[0])
+        self.admin.ok(manual_commands("operations/SECURITY.md", "access grant follow /zookeeper")[0])
         program = self.start(
             *("java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", os.environ["ROOST_CLASS_PATH"]),
             "-Dzookeeper.client.secure=true",
@@ -268,12 +268,12 @@ class Limits(RolesTest):
         wait_for(lambda: "9002" in lines[-1], "the repair")
 
     def test_an_application_of_eureka_changes_only_its_own_service(self) -> None:
-        role = self.add_application("EUREKA.md", "eureka")
+        role = self.add_application("compatibility/EUREKA.md", "eureka")
         url = self.ready["eureka"].replace("//", f"//{role.login}@")
         self.check_program(role, "eureka", url, SSL_CERT_FILE=self.ready["ca"])
 
     def test_an_application_of_nacos_changes_only_its_own_service(self) -> None:
-        role = self.add_application("NACOS.md", "nacos")
+        role = self.add_application("compatibility/NACOS.md", "nacos")
         certificates = pathlib.Path(self.ready["ca"]).parent
         self.admin.ok(f"cert client --dir {certificates} machine")
         variables = {
@@ -285,7 +285,7 @@ class Limits(RolesTest):
         self.check_program(role, "nacos", f"https://{self.ready['nacos']}", **variables)
 
     def test_an_application_of_consul_changes_only_its_own_service(self) -> None:
-        role = self.add_application("CONSUL.md", "agent")
+        role = self.add_application("compatibility/CONSUL.md", "agent")
         client = self.consul(role)
 
         self.assertTrue(client.agent.service.register("agent", port=9100, check={"ttl": "300s"}))
@@ -357,7 +357,7 @@ class Administration(RolesTest):
     def test_hiding_a_service_keeps_its_owner(self) -> None:
         self.add_service("pay")
         self.admin.ok("access grant register service:pay --to user:eve")
-        (hide,) = manual_commands("SECURITY.md", "policy set admission pay")
+        (hide,) = manual_commands("operations/SECURITY.md", "policy set admission pay")
         self.admin.ok(hide)
         self.assertEqual(self.stranger.register("pay")[0], 403)
         self.assertEqual(self.owner.register("pay")[0], 201)

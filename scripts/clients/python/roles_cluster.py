@@ -102,7 +102,7 @@ class RolesTest(unittest.TestCase):
         cls.owner = cls.add_user("web --group web")
         cls.consumer = cls.add_user("shop")
         cls.on_call = cls.add_user("ann --group on-call")
-        cls.admin.ok(manual_commands("SECURITY.md", "access grant steer")[0])
+        cls.admin.ok(manual_commands("operations/SECURITY.md", "access grant steer")[0])
 
         # The stranger is the owner of another service.
         cls.stranger = cls.add_user("eve")
@@ -114,7 +114,7 @@ class RolesTest(unittest.TestCase):
 
     def add_service(self, name: str) -> None:
         """Gives a service its owner and its consumer, as the installation guide does for `web`."""
-        for command in manual_commands("INSTALL.md", "(?:access grant|policy set admission)"):
+        for command in manual_commands("operations/INSTALL.md", "(?:access grant|policy set admission)"):
             self.admin.ok(re.sub(r"(service:|admission )web", rf"\g<1>{name}", command))
 
     def kazoo(self, role: Role) -> KazooClient:

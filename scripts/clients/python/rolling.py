@@ -1,4 +1,4 @@
-"""Restarts instances in turn by the steps in docs/TRAFFIC.md, while a consumer of each kind calls them. No call may fail.
+"""Restarts instances in turn by the steps in docs/guides/TRAFFIC.md, while a consumer of each kind calls them. No call may fail.
 
 All consumers run side by side against the same restarts. The Rust SDK has its own test in tests/blackbox/drain.rs.
 """

@@ -1,4 +1,4 @@
-"""Znodes, sessions, followed children and retries in the Python and JavaScript libraries, and docs/TEXTBOOK.md.
+"""Znodes, sessions, followed children and retries in the Python and JavaScript libraries, and docs/guides/TEXTBOOK.md.
 
 Most tests check Python themselves, and then run the same scenario of ../node/tree.mjs.
 """
@@ -26,7 +26,7 @@ import roost
 from locks import Link, ProcessTest, queue_length
 from suite import HTTP_ADDRESSES, PATIENCE_S, control, kill, leader, main, silent_consumer, start, wait_for
 
-TEXTBOOK = (pathlib.Path(__file__).parents[3] / "docs/TEXTBOOK.md").read_text()
+TEXTBOOK = (pathlib.Path(__file__).parents[3] / "docs/guides/TEXTBOOK.md").read_text()
 INTERPRETERS = {"python": [sys.executable, "-u", "-c"], "js": ["node", "--input-type=module", "-e"]}
 
 

@@ -1,4 +1,4 @@
-"""Compares `roost lock` and `roost run` with `flock`, by the table of signals in docs/LOCKS.md."""
+"""Compares `roost lock` and `roost run` with `flock`, by the table of signals in docs/guides/LOCKS.md."""
 
 import contextlib
 import gzip

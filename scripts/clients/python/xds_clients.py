@@ -25,7 +25,7 @@ from suite import ADDRESSES, HTTP_ADDRESSES, PATIENCE_S, SUPER, control, kill, l
 XDS = os.environ["ROOST_XDS"].split(",")
 HERE = pathlib.Path(__file__).parent
 SERVERS = (1, 2, 3)
-TEXT = (HERE.parents[2] / "docs/XDS.md").read_text()
+TEXT = (HERE.parents[2] / "docs/compatibility/XDS.md").read_text()
 MANUAL = re.search(r"```python\n(.*?)```", TEXT, re.DOTALL)[1]
 HAPROXY = re.search(r"```haproxy\n(.*?)```", TEXT, re.DOTALL)[1]
 

@@ -40,7 +40,7 @@
       <artifactId>spring-cloud-starter-consul-all</artifactId>
     </dependency>
 
-    <!-- The dependencies that docs/MIGRATION.md asks for. -->
+    <!-- The dependencies that docs/compatibility/MIGRATION.md asks for. -->
     <dependency>
       <groupId>org.springframework.retry</groupId>
       <artifactId>spring-retry</artifactId>

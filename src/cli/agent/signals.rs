@@ -3,7 +3,7 @@
 //! The command stays in its wrapper's process group, so that terminals, pipelines and job control
 //! work as they do without a wrapper. A signal to that group therefore reaches the command by
 //! itself, and must not be forwarded: to many programs, a second one means "quit immediately".
-//! `docs/LOCKS.md` has the table of all cases.
+//! `docs/guides/LOCKS.md` has the table of all cases.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;

@@ -213,7 +213,7 @@ pub(super) async fn purge(context: &Context, args: &KvPurgeArgs) -> Result<(), C
     context.output.result(&done, || {
         format!(
             "Purged the past values of {description}.\nCurrent values stay, and copies can remain \
-             in the nodes' files and in backups (docs/SECURITY_REFERENCE.md).\n"
+             in the nodes' files and in backups (docs/reference/SECURITY_REFERENCE.md).\n"
         )
     })
 }

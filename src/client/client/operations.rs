@@ -65,7 +65,7 @@ impl Client {
     }
 
     /// Returns the audit log entries that the responding node holds in memory. See
-    /// `docs/MONITORING.md`.
+    /// `docs/operations/MONITORING.md`.
     pub async fn audit(&self, after: u64, limit: Option<usize>) -> Result<Value, Error> {
         self.search_audit("", after, limit).await
     }

@@ -135,7 +135,7 @@ impl Client {
     }
 
     /// Validates a policy, or evaluates the policies against a write, without changing anything.
-    /// See `docs/HTTP.md`.
+    /// See `docs/guides/HTTP.md`.
     pub async fn test_policy(&self, request: &Value) -> Result<Value, Error> {
         let call = Call::new(Method::POST, "/v1/policies/test", RetryPolicy::Read);
         self.send(&call.json(request)).await

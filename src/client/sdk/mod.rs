@@ -1,4 +1,4 @@
-//! The SDK for applications that provide or consume services. [docs/SDK.md](../../../docs/SDK.md)
+//! The SDK for applications that provide or consume services. [docs/guides/SDK.md](../../../docs/guides/SDK.md)
 //! is its manual and lists its guarantees.
 //!
 //! The [`client`](crate::client) makes individual calls, and the SDK adds the background work

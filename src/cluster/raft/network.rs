@@ -414,7 +414,7 @@ impl Consensus {
         };
         if contradicts_commit(&rpc, self.committed_id()) {
             let reason = "the leader's log contradicts entries that this node has committed: see \
-                docs/MEMBERSHIP.md#two-clusters-with-one-id";
+                docs/operations/MEMBERSHIP.md#two-clusters-with-one-id";
             return std::future::ready(Err(reason.to_owned())).boxed();
         }
         self.record_heartbeat(rpc.vote.leader_id.term);

@@ -362,7 +362,9 @@ fn log_change(logged: &mut Option<Stage>, stuck: Option<StuckStage>) {
 
     match stuck {
         Some(stuck) => {
-            tracing::warn!("this node is {stuck}. See docs/TROUBLESHOOTING.md#a-node-is-stuck")
+            tracing::warn!(
+                "this node is {stuck}. See docs/operations/TROUBLESHOOTING.md#a-node-is-stuck"
+            )
         }
         None => tracing::info!("this node is making progress again"),
     }

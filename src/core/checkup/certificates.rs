@@ -11,7 +11,7 @@ const DAY_S: f64 = 86_400.0;
 const EXPIRY_WARNING_DAYS: f64 = 30.0;
 const EXPIRY_CRITICAL_DAYS: f64 = 3.0;
 const REMEDY: &str = "issue a certificate with the correct names from the CA that all clients and nodes trust, \
-     and replace the file: docs/SECURITY.md";
+     and replace the file: docs/operations/SECURITY.md";
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let findings = [
@@ -50,7 +50,7 @@ fn check_expiry(cluster: &Cluster<'_>) -> Option<Finding> {
     });
 
     let remedy = "replace the certificate files; nodes reload them without a restart: \
-         docs/SECURITY.md#replace-certificates-and-secrets";
+         docs/operations/SECURITY.md#replace-certificates-and-secrets";
     about_nodes(urgency, "certificate", "TLS certificates are expiring", nodes, remedy)
 }
 

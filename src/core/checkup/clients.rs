@@ -67,7 +67,7 @@ fn check_address_conflicts(cluster: &Cluster<'_>, clients: &[RejectedClient]) ->
     let what = "several live processes register the same address, and only one of them is listed";
     let remedy = "set `host` in each application to an address at which consumers reach it. Behind \
                   a proxy or NAT, the default can be the same for all of them: \
-                  docs/TROUBLESHOOTING.md#an-instance-has-the-wrong-ip-address";
+                  docs/operations/TROUBLESHOOTING.md#an-instance-has-the-wrong-ip-address";
     about(Urgency::Warning, "address_conflict", what, &descriptions, remedy)
 }
 
@@ -94,7 +94,7 @@ fn check_published_addresses(cluster: &Cluster<'_>) -> Option<Finding> {
                    /zookeeper/config. Curator 5.4 then loses its chroot, so two clients can hold \
                    one lock, and clients behind a forwarded port cannot reconnect";
     let remedy = "unless clients rely on these addresses, set zk.publish_addresses = false on \
-                  every node: docs/ZOOKEEPER.md#members";
+                  every node: docs/compatibility/ZOOKEEPER.md#members";
     Some(Finding::new(Urgency::Notice, "published_addresses", message.to_owned(), remedy))
 }
 
@@ -126,7 +126,7 @@ fn check_short_sessions(cluster: &Cluster<'_>) -> Option<Finding> {
     let remedy = format!(
         "give these clients a session timeout of at least {needed_ms} ms. For ZooKeeper clients \
          such as Vault, set zk.session_timeout_ms_min = {needed_ms} on every node: \
-         docs/ZOOKEEPER.md#session-timeouts"
+         docs/compatibility/ZOOKEEPER.md#session-timeouts"
     );
     about(Urgency::Notice, "short_sessions", what, &descriptions, &remedy)
 }
@@ -182,7 +182,7 @@ fn check_busy_clients(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let what = "clients are polling at a high rate";
     let remedy = "check the applications at these addresses: they should watch for changes \
-         (docs/HTTP.md#watch-znodes) or poll less often";
+         (docs/guides/HTTP.md#watch-znodes) or poll less often";
     about(Urgency::Notice, "busy_clients", what, &descriptions, remedy)
 }
 
@@ -208,7 +208,7 @@ fn check_rejected_clients(cluster: &Cluster<'_>, clients: &[RejectedClient]) -> 
     let descriptions: Vec<String> =
         clients.iter().map(|client| describe_rejection(client, cluster.now_ms)).collect();
     let remedy = "fix the cause that is reported for each client. `roost audit` lists the rejected \
-         requests, and `roost access show` the users and permissions: docs/SECURITY.md";
+         requests, and `roost access show` the users and permissions: docs/operations/SECURITY.md";
     about(Urgency::Warning, "refused_clients", "clients are being rejected", &descriptions, remedy)
 }
 

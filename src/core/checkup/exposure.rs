@@ -39,7 +39,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Option<Finding> {
     let summary =
         format!("restricted services that anonymous clients can look up with {protocols}");
     let remedy = "these protocols ignore access control lists. Limit who may subscribe to the \
-                  services with an admission policy: docs/SECURITY.md#restrict-dns-and-xds";
+                  services with an admission policy: docs/operations/SECURITY.md#restrict-dns-and-xds";
     let mut finding =
         about_services(Urgency::Warning, "exposed_services", &summary, details, remedy)?;
     finding.services.retain(|name| name != HIDDEN);

@@ -9,11 +9,11 @@ use crate::types::{BrokenLink, NodeId};
 pub type LinkReports = BTreeMap<NodeId, Vec<BrokenLink>>;
 
 const REMEDY: &str = "repair the network between these nodes: check the firewall rules and routes \
-    for their peer ports in both directions. See docs/OPERATIONS.md#broken-links";
+    for their peer ports in both directions. See docs/operations/OPERATIONS.md#broken-links";
 const SLOW_REMEDY: &str = "the nodes can connect, so find out what delays their packets, such as a \
-    saturated link. See docs/OPERATIONS.md#slow-networks";
+    saturated link. See docs/operations/OPERATIONS.md#slow-networks";
 const CERTIFICATE_REMEDY: &str = "the nodes can connect, but reject a certificate: renew or correct \
-    it, and check their clocks. See docs/SECURITY.md#replace-certificates-and-secrets";
+    it, and check their clocks. See docs/operations/SECURITY.md#replace-certificates-and-secrets";
 
 /// Returns the remedy for a connection that has failed for `reason`, if the cause cannot be a
 /// firewall or a node that is down.
@@ -83,7 +83,7 @@ pub fn correct_for_running_nodes(findings: &mut Vec<Finding>, reports: &LinkRepo
             );
             let remedy = specific_remedy(&finding.message).unwrap_or(
                 "do not replace the node: fix the reported cause, or repair the network. See \
-                 docs/OPERATIONS.md#broken-links",
+                 docs/operations/OPERATIONS.md#broken-links",
             );
             finding.remedy = remedy.to_owned();
             has_corrected = true;

@@ -21,15 +21,15 @@ const CATCH_UP_MS: u64 = 5_000;
 const UNREADY_MS: u64 = 10_000;
 
 const STUCK_REMEDY: &str = "restart no other node until this one works again. What to do depends on \
-    the stage: docs/TROUBLESHOOTING.md#a-node-is-stuck";
+    the stage: docs/operations/TROUBLESHOOTING.md#a-node-is-stuck";
 
 const TRANSFER_REMEDY: &str = "wait: writes resume when the data has arrived. Start any node that is \
     down, but restart no node and keep the leader, because that would start the transfer over. If a \
-    node is not gaining, check its network and its disk: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
+    node is not gaining, check its network and its disk: docs/operations/TROUBLESHOOTING.md#a-node-is-catching-up";
 const GAINING_REMEDY: &str = "wait until it has caught up. Meanwhile, restart no node and keep the \
-    leader, because that would start the transfer over: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
+    leader, because that would start the transfer over: docs/operations/TROUBLESHOOTING.md#a-node-is-catching-up";
 const LOSING_REMEDY: &str = "the node receives less than clients write, or cannot store it: check \
-    its network and its disk, or reduce the writes: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
+    its network and its disk, or reduce the writes: docs/operations/TROUBLESHOOTING.md#a-node-is-catching-up";
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -56,7 +56,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         } else {
             "start the nodes that are down, or repair the network between them. If a \
                  majority of the nodes is permanently lost, restore the cluster: \
-                 docs/BACKUP.md#recover-from-quorum-loss"
+                 docs/operations/BACKUP.md#recover-from-quorum-loss"
         };
         let message = format!("the cluster cannot accept writes: {obstacle}");
         findings.push(Finding::new(Urgency::Critical, "no_writes", message, remedy));
@@ -93,7 +93,7 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
             remedy: specific_remedy(reason).unwrap_or(
                 "fix the reported cause, or check the node's log: `journalctl -u roost`. If the \
                  node is running, check the firewall. If its machine or disk is lost, replace the \
-                 node: docs/OPERATIONS.md#replace-a-dead-machine",
+                 node: docs/operations/OPERATIONS.md#replace-a-dead-machine",
             ),
         }),
         FactsResponse::Facts(facts, _) if facts.failure.is_none() => Some(Unavailability {
@@ -105,7 +105,7 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
             code: "node_failed",
             description: format!("has failed: {}", facts.failure.as_ref()?),
             remedy: "if its volume was unmounted, remount it, and the node will restart. If the data \
-                 is lost, replace the node: docs/OPERATIONS.md#replace-a-dead-machine",
+                 is lost, replace the node: docs/operations/OPERATIONS.md#replace-a-dead-machine",
         }),
         FactsResponse::Older => None,
     }
@@ -228,7 +228,8 @@ pub fn check_digests(own: NodeId, is_equal: &BTreeMap<NodeId, bool>) -> Option<F
             format_nodes(&suspects)
         )
     };
-    let remedy = format!("{repair}: docs/TROUBLESHOOTING.md#the-nodes-have-different-states");
+    let remedy =
+        format!("{repair}: docs/operations/TROUBLESHOOTING.md#the-nodes-have-different-states");
     Some(Finding::new(Urgency::Critical, "diverged", message, &remedy).of_nodes(suspects))
 }
 
@@ -268,7 +269,8 @@ fn check_voter_count(cluster: &Cluster<'_>) -> Option<Finding> {
         _ => return None,
     };
 
-    let remedy = "run three or five voters: docs/OPERATIONS.md#add-remove-and-move-nodes";
+    let remedy =
+        "run three or five voters: docs/operations/OPERATIONS.md#add-remove-and-move-nodes";
     Some(Finding::new(Urgency::Notice, "voters", message, remedy))
 }
 

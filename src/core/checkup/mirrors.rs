@@ -35,12 +35,12 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
          pods that are gone";
     let remedy = "start `roost mirror --kubernetes`, or read its log if it is running. If the \
          Kubernetes cluster no longer exists, remove its copies: \
-         docs/KUBERNETES_MIRROR.md#remove-the-copies";
+         docs/operations/KUBERNETES_MIRROR.md#remove-the-copies";
     let stale = about(Urgency::Warning, "mirror_stale", summary, &stale, remedy);
 
     let summary = "copies of Kubernetes pods whose mirror has never reported to roost";
     let remedy = "upgrade the mirror if it runs version 0.8.0. If no mirror uses this cluster name \
-         anymore, remove the copies: docs/KUBERNETES_MIRROR.md#remove-the-copies";
+         anymore, remove the copies: docs/operations/KUBERNETES_MIRROR.md#remove-the-copies";
     let unknown = about(Urgency::Notice, "mirror_unknown", summary, &unknown, remedy);
 
     stale.into_iter().chain(unknown).collect()

@@ -45,12 +45,12 @@ pub(super) fn check_round_trips(cluster: &Cluster<'_>) -> Option<Finding> {
     let remedy = if *slowest_ms >= PEER_CONNECT_MS_MAX {
         format!(
             "shorten the round trip before you restart any node, because no setting lets nodes \
-             connect at {PEER_CONNECT_MS_MAX} ms or more: docs/OPERATIONS.md#slow-networks"
+             connect at {PEER_CONNECT_MS_MAX} ms or more: docs/operations/OPERATIONS.md#slow-networks"
         )
     } else {
         format!(
             "set raft.election_ms_min = {election_ms} and raft.election_ms_max = {} on every node \
-             and restart the nodes, or move them closer together: docs/OPERATIONS.md#slow-networks",
+             and restart the nodes, or move them closer together: docs/operations/OPERATIONS.md#slow-networks",
             2 * election_ms
         )
     };

@@ -44,6 +44,6 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let summary = "path patterns that cover only some of a service's instances";
     let remedy = "check that those instances belong to the service. Then replace each pattern with \
-                  service:NAME, which covers every layout: docs/PROTECTION.md#name-a-service";
+                  service:NAME, which covers every layout: docs/reference/POLICIES.md#name-a-service";
     about(Urgency::Notice, "partial_patterns", summary, &details, remedy)
 }

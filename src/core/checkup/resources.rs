@@ -45,7 +45,7 @@ const RESOURCES: [Resource; 9] = [
         used: |facts| facts.gauge("roost_state_bytes"),
         max: "roost_state_max_bytes",
         remedy: "at 100 %, the cluster rejects new data: delete unused data, or raise the limit. \
-             If a disk is full, free up space there first (docs/CAPACITY.md)",
+             If a disk is full, free up space there first (docs/operations/CAPACITY.md)",
     },
     Resource {
         code: "disk",
@@ -84,7 +84,7 @@ const RESOURCES: [Resource; 9] = [
         used: |facts| facts.gauge("roost_subscriptions"),
         max: "roost_subscriptions_max",
         remedy: "add a node and spread the clients across the cluster \
-             (docs/OPERATIONS.md#add-remove-and-move-nodes)",
+             (docs/operations/OPERATIONS.md#add-remove-and-move-nodes)",
     },
     Resource {
         code: "watched_paths",
@@ -197,7 +197,7 @@ fn check_history_store(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let what = "the histories cannot be stored, so a restart of all nodes could lose them";
     let remedy = "make history/ in the data directory writable for the node, or delete it. The node \
-         retries with its next snapshot: docs/OPERATIONS_REFERENCE.md#histories";
+         retries with its next snapshot: docs/reference/OPERATIONS_REFERENCE.md#histories";
     about_nodes(Urgency::Warning, "history_store", what, failures, remedy)
 }
 
@@ -210,7 +210,7 @@ fn check_webhook(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let what = "the last incident notification was not delivered to the webhook";
     let remedy = "check incidents.webhook, and that the node can reach it: \
-         docs/MONITORING.md#send-incidents-to-a-webhook";
+         docs/operations/MONITORING.md#send-incidents-to-a-webhook";
     about_nodes(Urgency::Warning, "webhook", what, failures, remedy)
 }
 

@@ -49,7 +49,7 @@ fn check_defects(summary: &Sites) -> Option<Finding> {
     let names: Vec<String> = summary.links.iter().filter_map(describe).collect();
 
     let remedy = "check that each site can reach the HTTP ports of the other, and that each node's \
-                  CA file matches its certificate: docs/SITES.md#maintain-a-link";
+                  CA file matches its certificate: docs/operations/SITES.md#maintain-a-link";
     about(Urgency::Warning, "site_link", "links that only partly work", &names, remedy)
 }
 
@@ -111,8 +111,7 @@ fn check_exports(cluster: &Cluster<'_>) -> Option<Finding> {
     }
 
     let message = "this site is linked but exports nothing".to_owned();
-    let remedy =
-        "if other sites should fail over to this one, set an `export` policy: docs/SITES.md";
+    let remedy = "if other sites should fail over to this one, set an `export` policy: docs/operations/SITES.md";
     Some(Finding::new(Urgency::Notice, "site_exports", message, remedy))
 }
 

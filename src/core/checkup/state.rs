@@ -299,7 +299,7 @@ fn check_authentication(tree: &Tree) -> Option<Finding> {
     }
 
     let message = "the cluster is open: anyone who can reach a node has full access".to_owned();
-    let remedy = "create users and require authentication: docs/SECURITY.md";
+    let remedy = "create users and require authentication: docs/operations/SECURITY.md";
     Some(Finding::new(Urgency::Notice, "open", message, remedy))
 }
 

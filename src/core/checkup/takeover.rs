@@ -29,7 +29,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let what = "the other nodes could not take over the clients of one that fails";
     let remedy = "give the nodes more memory or file descriptors, add a node, or raise \
-         node.limits_memory_bytes (docs/CAPACITY.md#connections-and-subscriptions)";
+         node.limits_memory_bytes (docs/operations/CAPACITY.md#connections-and-subscriptions)";
     let mut finding = about_nodes(Urgency::Warning, "takeover", what, shortages, remedy)?;
     finding.nodes.sort_unstable();
     finding.nodes.dedup();

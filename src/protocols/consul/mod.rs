@@ -27,7 +27,8 @@
 //!
 //! Consul-specific fields are stored in the instance's metadata
 //! ([`CheckedService`](roost_core::registry::CheckedService)). The leader runs the health checks
-//! (`src/cluster/node/instances/health/checks.rs`). See `docs/CONSUL.md` for the manual.
+//! (`src/cluster/node/instances/health/checks.rs`). See `docs/compatibility/CONSUL.md` for the
+//! manual.
 
 mod agent;
 mod catalog;

@@ -1,5 +1,5 @@
-//! The etcd v3 API: unmodified etcd clients can use keys, leases and watches. See `docs/ETCD.md`
-//! for the manual.
+//! The etcd v3 API: unmodified etcd clients can use keys, leases and watches. See
+//! `docs/compatibility/ETCD.md` for the manual.
 //!
 //! Each key is a znode under `/etcd`, a revision is a zxid, and a lease is a session.
 //!

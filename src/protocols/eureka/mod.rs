@@ -1,4 +1,5 @@
-//! The REST API of Netflix Eureka, as used by Spring Cloud. See `docs/EUREKA.md` for the manual.
+//! The REST API of Netflix Eureka, as used by Spring Cloud. See `docs/compatibility/EUREKA.md` for
+//! the manual.
 //!
 //! This module only translates requests into calls to `crate::services`, which has the registry's
 //! rules. An instance is stored in roost's native layout with its own session, whose timeout comes

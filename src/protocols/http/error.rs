@@ -20,7 +20,7 @@ pub(crate) use crate::services::ServiceError;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Error)]
 pub(crate) struct ErrorBody {
-    /// A stable, machine-readable error code. `docs/ERRORS.md` lists all codes.
+    /// A stable, machine-readable error code. `docs/reference/ERRORS.md` lists all codes.
     #[schema(value_type = String, example = "no_node")]
     pub(crate) code: &'static str,
     /// A one-sentence explanation.

@@ -1,4 +1,4 @@
-//! roost's native JSON API over HTTP. `docs/HTTP.md` is its contract.
+//! roost's native JSON API over HTTP. `docs/guides/HTTP.md` is its contract.
 //!
 //! Each request becomes either a validated [`Op`](roost_core::types::Op) or a read of an immutable
 //! tree, and the result is encoded as JSON. This module only translates: the registry's rules live

@@ -56,7 +56,7 @@ pub(crate) fn base_document() -> OpenApi {
         .title("roost")
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some(
-            "The HTTP API of roost, a replicated service registry. docs/HTTP.md describes \
+            "The HTTP API of roost, a replicated service registry. docs/guides/HTTP.md describes \
                  the conventions that apply to all requests. Later versions can add fields to \
                  responses and values to enumerations, so clients must ignore unknown ones.",
         ))

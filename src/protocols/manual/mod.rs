@@ -77,41 +77,55 @@ struct Page {
     text: Cow<'static, str>,
 }
 
-/// Embeds a page. The file defaults to `docs/NAME.md`.
+/// Embeds a page. The file defaults to `NAME.md` in the folder of its part.
 macro_rules! page {
-    ($part:literal $name:literal) => {
-        page!($part $name = "docs/" $name ".md")
+    ($part:literal $folder:literal $name:literal) => {
+        Page::new($part, $name, &asset!($folder $name ".md"))
     };
-    ($part:literal $name:literal = $($file:literal)+) => {
-        Page::new($part, $name, &asset!($($file)+))
+    ($part:literal $folder:literal $name:literal = $file:literal) => {
+        Page::new($part, $name, &asset!($file))
     };
 }
 
 macro_rules! pages {
-    ($($part:literal: $($name:literal $(= $file:literal)?)+;)+) => {
-        vec![$($(page!($part $name $(= $file)?)),+),+]
+    ($($part:literal in $folder:literal: $($name:literal $(= $file:literal)?)+;)+) => {
+        vec![$($(page!($part $folder $name $(= $file)?)),+),+]
     };
 }
 
 macro_rules! all_pages {
     ($($folder:ident $interface:literal)+) => {
         pages! {
-            "": "index" = "README.md" "README" "CONCEPTS" "COMPARED";
-            "Operate": "INSTALL" "LOAD_BALANCER" "KUBERNETES" "KUBERNETES_MIRROR" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
-            "Develop": "INTEGRATION" "TEXTBOOK" "KEYS" "LOCKS" "TRAFFIC" "OUTAGES" "TESTING" "PYTHON" = "clients/python/README.md"
-                "JAVASCRIPT" = "clients/javascript/README.md" "SDK";
-            "Move": "MIGRATION_ZOOKEEPER" "MIGRATION";
-            "Interfaces": "HTTP" $($interface)+;
-            "Rules and exceptions": "TRAFFIC_REFERENCE" "KEYS_REFERENCE" "SECURITY_REFERENCE" "MONITORING_REFERENCE"
-                "OPERATIONS_REFERENCE" "MEMBERSHIP_REFERENCE" "BACKUP_REFERENCE" "SITES_REFERENCE" "MIGRATION_REFERENCE"
-                "SDK_REFERENCE";
-            "Protocol reference": "ZOOKEEPER_REFERENCE" "ETCD_REFERENCE" "EUREKA_REFERENCE" "CONSUL_REFERENCE" "NACOS_REFERENCE"
-                "XDS_REFERENCE" "DNS_REFERENCE";
-            "HTTP requests": "REQUESTS" "REQUESTS_ACCESS" "REQUESTS_CLUSTER" "REQUESTS_KEYS" "REQUESTS_LOCKS" "REQUESTS_OPERATION" "REQUESTS_POLICIES" "REQUESTS_SERVICES"
-                "REQUESTS_SESSIONS" "REQUESTS_SITES" "REQUESTS_WATCH" "REQUESTS_ZNODES";
-            "Reference": "CONFIGURATION" "COMMANDS" "PROTECTION" "NOTIFY" "SERVICES" "CONSISTENCY" "LIMITS" "OVERLOAD" "ERRORS" "METRICS"
-                "PERFORMANCE" "FAULTS" "CHANGELOG" = "CHANGELOG.md";
-            "Contribute": "ARCHITECTURE" = "ARCHITECTURE.md" "TESTS" = "tests/README.md";
+            "" in "docs/": "index" = "README.md" "README";
+            "Guides" in "docs/guides/":
+                "CONCEPTS" "TEXTBOOK" "REGISTER" "SERVICES" "HTTP" "GUARANTEES" "OUTAGES" "TRAFFIC"
+                "KEYS" "LOCKS" "TESTING" "COMPARED";
+            "Client libraries" in "docs/guides/":
+                "PYTHON" = "clients/python/README.md"
+                "JAVASCRIPT" = "clients/javascript/README.md"
+                "SDK" "SDK_REFERENCE";
+            "Operations" in "docs/operations/":
+                "INSTALL" "SECURITY" "MONITORING" "OPERATIONS" "BACKUP" "TROUBLESHOOTING" "CONSOLE"
+                "CAPACITY" "MEMBERSHIP" "LOAD_BALANCER" "KUBERNETES" "KUBERNETES_MIRROR" "SITES"
+                "MONITORING_REFERENCE" "BACKUP_REFERENCE" "MEMBERSHIP_REFERENCE";
+            "Other registries' clients" in "docs/compatibility/":
+                $($interface)+ "MIGRATION_ZOOKEEPER" "MIGRATION"
+                "EUREKA_REFERENCE" "NACOS_REFERENCE" "XDS_REFERENCE" "DNS_REFERENCE";
+            "Reference" in "docs/reference/":
+                "CONFIGURATION" "COMMANDS" "POLICIES" "NOTIFICATIONS" "LIMITS" "OVERLOAD" "ERRORS"
+                "METRICS"
+                "PERFORMANCE" = "docs/PERFORMANCE.md"
+                "FAULTS" = "benchmarks/FAULTS.md"
+                "CHANGELOG" = "CHANGELOG.md";
+            "Rules and exceptions" in "docs/reference/":
+                "TRAFFIC_REFERENCE" "KEYS_REFERENCE" "SECURITY_REFERENCE" "OPERATIONS_REFERENCE"
+                "SITES_REFERENCE" "ZOOKEEPER_REFERENCE" "ETCD_REFERENCE" "CONSUL_REFERENCE"
+                "MIRROR_REFERENCE";
+            "HTTP requests" in "docs/reference/":
+                "REQUESTS" "REQUESTS_ACCESS" "REQUESTS_CLUSTER" "REQUESTS_KEYS" "REQUESTS_LOCKS"
+                "REQUESTS_OPERATION" "REQUESTS_POLICIES" "REQUESTS_SERVICES" "REQUESTS_SESSIONS"
+                "REQUESTS_SITES" "REQUESTS_WATCH" "REQUESTS_ZNODES";
+            "Contribute" in "": "ARCHITECTURE" "TESTS" = "tests/README.md";
         }
     };
 }
@@ -128,8 +142,8 @@ macro_rules! files {
 /// The files that pages embed or link to. The site serves them by file name, without their
 /// directories.
 static FILES: &[Asset] = files! {
-    "docs/console.png" "docs/design.svg" "docs/concepts.svg"
-    "docs/FAULTS.svg" "docs/FAULTS.jsonl" "docs/partition.svg"
+    "docs/images/console.png" "docs/images/design.svg" "docs/images/concepts.svg"
+    "docs/images/partition.svg" "benchmarks/FAULTS.svg" "benchmarks/FAULTS.jsonl"
     "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
     "config/node.toml" "config/cluster-3/1.toml" "config/nginx-upstream.conf.j2"
     "config/envoy-endpoints.json.j2"
@@ -322,8 +336,8 @@ impl Page {
         match self.part {
             _ if self.name == "CHANGELOG" => 0.3,
             "Contribute" => 0.3,
-            "Operate" | "Develop" => 1.0,
-            "" | "Move" | "Interfaces" => 0.85,
+            "Guides" | "Client libraries" | "Operations" => 1.0,
+            "" | "Other registries' clients" => 0.85,
             "Reference" => 0.8,
             _ => 0.6,
         }

@@ -41,17 +41,16 @@ impl Table {
     }
 }
 
-/// Turns every `docs/NAME.md` in `text` into a link.
+/// Turns every `docs/FOLDER/NAME.md` in `text` into a link from a page in `docs/reference/`.
 fn link_pages(text: &str) -> String {
-    let mut parts = text.split("docs/");
-    let mut linked = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let name: String =
-            part.chars().take_while(|c| c.is_ascii_uppercase() || *c == '_').collect();
-        match part[name.len()..].strip_prefix(".md") {
-            Some(rest) if !name.is_empty() => linked += &format!("[{name}.md]({name}.md){rest}"),
-            _ => linked += &format!("docs/{part}"),
-        }
+    let mut linked = text.to_owned();
+    for page in PAGES.iter() {
+        let Some(path) = page.file.strip_prefix("docs/") else { continue };
+        let target = match path.strip_prefix("reference/") {
+            Some(sibling) => sibling.to_owned(),
+            None => format!("../{path}"),
+        };
+        linked = linked.replace(page.file, &format!("[{}.md]({target})", page.name));
     }
     linked
 }
@@ -206,7 +205,7 @@ pub(super) fn requests(document: &str, group: &str) -> String {
 }
 
 /// The parameters that nearly every operation accepts, identified by the start of their
-/// descriptions. They are left out of the tables, because `docs/HTTP.md` explains them.
+/// descriptions. They are left out of the tables, because `docs/guides/HTTP.md` explains them.
 const COMMON_PARAMETERS: [&str; 4] = [
     "A session token.",
     "Makes the request safe to retry",

@@ -7,7 +7,7 @@ fn manual() -> Manual {
     let commands = || "## roost x\n\nDoes <x>.\n".to_owned();
     let requests = || {
         let page = serde_json::json!({ "paths": { "/v1/a": { "get": { "tags": ["znodes"], "summary": "Reads a.",
-            "parameters": [{ "name": "b", "in": "query", "description": "See docs/HTTP.md." }],
+            "parameters": [{ "name": "b", "in": "query", "description": "See docs/guides/HTTP.md." }],
             "responses": { "200": { "description": "It", "content": { "application/json": { "schema": { "$ref": "#/components/schemas/A" } } } } } } } },
             "components": { "schemas": { "A": { "properties": { "c": { "description": "The c", "items": { "properties": { "d": { "description": "The d" } } } } } } } } });
         page.to_string()
@@ -92,15 +92,15 @@ fn every_page_and_heading_referenced_in_the_sources_exists() {
 #[test]
 fn links_resolve_to_site_pages_or_become_plain_text() {
     let address = |from: &str, to: &str| resolve_link(from, to).map(|to| to.address);
-    let to = |to| address("docs/INSTALL.md", to);
-    assert_eq!(to("../README.md#five-minutes").unwrap(), "index.html#five-minutes");
-    assert_eq!(to("../clients/python/README.md").unwrap(), "PYTHON.html");
-    assert_eq!(to("../config/cluster-3/1.toml").unwrap(), "1.toml");
-    assert_eq!(to("../scripts/package.sh"), None);
+    let to = |to| address("docs/operations/INSTALL.md", to);
+    assert_eq!(to("../../README.md#five-minutes").unwrap(), "index.html#five-minutes");
+    assert_eq!(to("../../clients/python/README.md").unwrap(), "PYTHON.html");
+    assert_eq!(to("../../config/cluster-3/1.toml").unwrap(), "1.toml");
+    assert_eq!(to("../../scripts/package.sh"), None);
     assert_eq!(to("javascript:alert(1)"), None);
 
-    let text = "[a](x) <b onclick=1> [DNS.md](DNS.md) [b.md](https://c)";
-    let (html, _) = html::render(text, |to| resolve_link("docs/INSTALL.md", to));
+    let text = "[a](x) <b onclick=1> [DNS.md](../compatibility/DNS.md) [b.md](https://c)";
+    let (html, _) = html::render(text, |to| resolve_link("docs/operations/INSTALL.md", to));
     assert_eq!(
         html,
         "<p>a &lt;b onclick=1&gt; <a href=\"DNS.html\">DNS</a> <a href=\"https://c\">b.md</a></p>\n"
@@ -126,7 +126,7 @@ fn reference_pages_contain_the_generated_content() {
         ("REQUESTS_ZNODES", "## GET /v1/a\n\nReads a."),
         (
             "REQUESTS_ZNODES",
-            "| `b` | query | See [HTTP.md](HTTP.md). |\n| `c` | 200 | The c |\n| `c[].d` | 200 | The d |",
+            "| `b` | query | See [HTTP.md](../guides/HTTP.md). |\n| `c` | 200 | The c |\n| `c[].d` | 200 | The d |",
         ),
     ] {
         let text = manual.markdown(name).unwrap();

@@ -1,4 +1,4 @@
-//! The Nacos API, for clients of versions 1 to 3. See `docs/NACOS.md` for the manual.
+//! The Nacos API, for clients of versions 1 to 3. See `docs/compatibility/NACOS.md` for the manual.
 //!
 //! This module only translates requests into calls to `crate::services`, which has the registry's
 //! rules. An instance is stored in roost's native layout with its own session, which the client is

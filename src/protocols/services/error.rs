@@ -143,7 +143,7 @@ impl ServiceError {
     pub(crate) fn out_of_memory() -> ServiceError {
         const RETRY_AFTER_MS: u64 = 1_000;
         let message = "this node does not have enough free memory for such a large read: retry, \
-                       delete instances or data, or give the nodes more memory (docs/CAPACITY.md)";
+                       delete instances or data, or give the nodes more memory (docs/operations/CAPACITY.md)";
         ServiceError::busy(message, RETRY_AFTER_MS)
     }
 

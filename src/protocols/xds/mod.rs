@@ -1,5 +1,5 @@
 //! An xDS management server, through which Envoy and gRPC applications discover services without a
-//! roost library. See `docs/XDS.md` for the manual.
+//! roost library. See `docs/compatibility/XDS.md` for the manual.
 //!
 //! A client subscribes to resources by name, and is sent each one again when it changes. A
 //! service's endpoints (its `ClusterLoadAssignment`) are named after the service.

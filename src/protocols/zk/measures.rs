@@ -1,7 +1,7 @@
 //! Metrics under ZooKeeper's names, for Prometheus and `mntr`.
 //!
 //! Metrics that have no counterpart in roost are omitted, so that an alert on one reports "no data"
-//! rather than "healthy". `docs/ZOOKEEPER_REFERENCE.md` lists them.
+//! rather than "healthy". `docs/reference/ZOOKEEPER_REFERENCE.md` lists them.
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;

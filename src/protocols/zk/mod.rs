@@ -1,5 +1,5 @@
-//! The ZooKeeper protocol, for unmodified ZooKeeper clients. `docs/ZOOKEEPER_REFERENCE.md`
-//! specifies its behaviour.
+//! The ZooKeeper protocol, for unmodified ZooKeeper clients.
+//! `docs/reference/ZOOKEEPER_REFERENCE.md` specifies its behaviour.
 //!
 //! Each connection is a task that owns its socket. The protocol logic is in `ConnectionState`,
 //! which does no I/O:

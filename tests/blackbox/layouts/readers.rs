@@ -18,7 +18,7 @@ use crate::harness::{WAIT_TIMEOUT, manual_page};
 
 use Reader::*;
 
-static MANUAL: LazyLock<String> = LazyLock::new(|| manual_page("SERVICES"));
+static MANUAL: LazyLock<String> = LazyLock::new(|| manual_page("guides/SERVICES"));
 
 /// A way to read a service. `NAME` stands for its name.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,6 @@
 //! The promise of strict mode, checked on random histories: no ephemeral znode outlives its
-//! session's timeout by more than `docs/CONSISTENCY.md` allows, and no znode changes without a
-//! request.
+//! session's timeout by more than `docs/guides/GUARANTEES.md` allows, and no znode changes without
+//! a request.
 //!
 //! Providers register in every layout, hang, close their ports and compete for paths, while leaders
 //! fail. The nodes run the background tasks of a server. The history depends only on the seed, so

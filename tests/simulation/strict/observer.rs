@@ -12,8 +12,8 @@ use crate::world::TICK_MS;
 /// The longest time that a write takes in the simulation: slow commits of the write and of the one
 /// before it, and the messages between the nodes.
 const WRITE_MS_MAX: u64 = 70;
-/// How long after its timeout a session may still exist. `docs/CONSISTENCY.md` allows two and a
-/// half ticks, plus the time of one write.
+/// How long after its timeout a session may still exist. `docs/guides/GUARANTEES.md` allows two and
+/// a half ticks, plus the time of one write.
 const LATENESS_US_MAX: u64 = (TICK_MS * 5 / 2 + WRITE_MS_MAX) * 1_000;
 
 /// A way to break the promise of strict mode.

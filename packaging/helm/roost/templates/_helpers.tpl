@@ -262,7 +262,7 @@ command:
 {{/* The error for a Secret from which the generated keys have disappeared. */}}
 {{- define "roost.resetMessage" -}}
 Refusing to generate a new cluster secret and CA: the cluster exists, but the Secret {{ .name }} has lost its keys.
-If a secret operator manages that Secret, give it another one, and set existingSecret (docs/KUBERNETES.md#choose-the-password).
+If a secret operator manages that Secret, give it another one, and set existingSecret (docs/operations/KUBERNETES.md#choose-the-password).
 Restore your copy of the Secret, or copy the keys back from a running pod, and then upgrade again:
 kubectl -n {{ .namespace }} exec {{ .name }}-0 -- sh -c 'cd /etc/roost; printf "apiVersion: v1\nkind: Secret\nmetadata: {name: {{ .name }}}\ndata:\n"; for key in secrets.toml login ca.crt node.crt node.key; do echo "  $key: $(base64 -w0 $key)"; done' | kubectl -n {{ .namespace }} apply --server-side --force-conflicts -f -
 {{- end }}

@@ -1,4 +1,4 @@
-"""A strict cluster of three nodes with all listeners, either open or secured as docs/INSTALL.md describes."""
+"""A strict cluster of three nodes with all listeners, either open or secured as docs/operations/INSTALL.md describes."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""Checks "Who sees whom" in docs/SERVICES.md, with real calls between Spring, Dubbo, Go and Python."""
+"""Checks "Who sees whom" in docs/guides/SERVICES.md, with real calls between Spring, Dubbo, Go and Python."""
 
 import contextlib
 import pathlib

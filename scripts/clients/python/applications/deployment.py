@@ -74,7 +74,7 @@ class Deployment:
         self.end_drain()
 
     def deploy(self) -> None:
-        """A rolling deployment as in docs/TRAFFIC.md. The short week restarts only one of the providers."""
+        """A rolling deployment as in docs/guides/TRAFFIC.md. The short week restarts only one of the providers."""
         for port in self.ports if self.is_long else self.ports[:1]:
             self._drain_and_pause(port)
             self.running.pop(port).stop()

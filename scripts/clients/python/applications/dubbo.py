@@ -141,7 +141,7 @@ def applications(cluster: Cluster, is_long: bool) -> list[Application]:
 
 
 def manual_section(variant: Variant) -> str:
-    page = (ROOT / f"docs/{variant.registry.upper()}.md").read_text()
+    page = (ROOT / f"docs/compatibility/{variant.registry.upper()}.md").read_text()
     section = page.split("\n## Dubbo\n")[1].split("\n#")[0]
 
     # With a shared group, the grants on one page could hide a gap in those on the other.

@@ -1,4 +1,4 @@
-"""The programs in examples/go, with the settings and grants of docs/INTEGRATION.md."""
+"""The programs in examples/go, with the settings and grants of docs/guides/REGISTER.md."""
 
 import re
 from collections.abc import Mapping

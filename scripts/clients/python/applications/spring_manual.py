@@ -36,7 +36,7 @@ class ManualSetup:
 
 def code_blocks(page: str, replacements: Mapping[str, str]) -> dict[str, str]:
     """Returns the code blocks at the top of a page's Spring section, by language."""
-    section = re.search(r"(?s)\n## Spring Cloud.*?\n##", (ROOT / "docs" / page).read_text())[0]
+    section = re.search(r"(?s)\n## Spring Cloud.*?\n##", (ROOT / "docs/compatibility" / page).read_text())[0]
     section = re.sub("|".join(map(re.escape, replacements)), lambda found: replacements[found[0]], section)
     return dict(re.findall(r"(?s)```(\w+)\n(.*?)```", section))
 

@@ -1,4 +1,4 @@
-"""Moves Spring providers from a real Eureka server to roost and back, following docs/MIGRATION.md.
+"""Moves Spring providers from a real Eureka server to roost and back, following docs/compatibility/MIGRATION.md.
 
 A consumer on each side keeps calling, because the guide lets applications move in any order.
 """

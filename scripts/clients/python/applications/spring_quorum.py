@@ -1,4 +1,4 @@
-"""Starts and stops Spring Cloud Consul providers without a quorum, with the settings from docs/MIGRATION.md."""
+"""Starts and stops Spring Cloud Consul providers without a quorum, with the settings from docs/compatibility/MIGRATION.md."""
 
 import contextlib
 import pathlib
@@ -19,7 +19,7 @@ DEFAULT_ATTEMPTS = 6
 
 
 def manual_properties() -> dict[str, str]:
-    manual = (ROOT / "docs/MIGRATION.md").read_text()
+    manual = (ROOT / "docs/compatibility/MIGRATION.md").read_text()
     block = re.search(r"(?s)\n## Before you start\n.*?```properties\n(.*?)```", manual)[1]
     # Wait only for the shortest timeout that Consul allows.
     block = block.replace("critical-timeout=10m", "critical-timeout=1m")

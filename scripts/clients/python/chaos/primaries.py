@@ -1,4 +1,4 @@
-"""The worked example of docs/LOCKS.md, unmodified. Its copies in all three languages compete for one lock."""
+"""The worked example of docs/guides/LOCKS.md, unmodified. Its copies in all three languages compete for one lock."""
 
 import contextlib
 import json

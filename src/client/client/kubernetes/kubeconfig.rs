@@ -27,7 +27,7 @@ pub(super) const KUBECONFIG_CA_ADVICE: &str = "put the API server's CA into the 
 /// What to do about a user whose credentials roost cannot obtain.
 const OTHER_CREDENTIALS: &str = "run the mirror in a pod, use a kubeconfig file with a service \
      account's token, or start `kubectl proxy` and use `--kubernetes http://127.0.0.1:8001`: see \
-     docs/KUBERNETES_MIRROR.md#use-a-kubeconfig-file";
+     docs/operations/KUBERNETES_MIRROR.md#use-a-kubeconfig-file";
 
 /// A bearer token.
 #[derive(Clone, PartialEq)]

@@ -164,7 +164,7 @@ impl StateLimit {
         {
             return Err(Error::NoSpace(format!(
                 "the cluster is full: node {node} has no disk space to compact its log. Delete \
-                 data or free up disk space (docs/CAPACITY.md)"
+                 data or free up disk space (docs/operations/CAPACITY.md)"
             )));
         }
         if growth == 0 {
@@ -175,7 +175,7 @@ impl StateLimit {
             Some(left) => Ok(SpaceClaim { growth, pending_growth_max: left / self.members }),
             None => Err(Error::NoSpace(format!(
                 "the cluster is full: this write would take its state over the limit of {} MiB, \
-                 which is set by {} of node {}. Delete data or raise the limit (docs/CAPACITY.md)",
+                 which is set by {} of node {}. Delete data or raise the limit (docs/operations/CAPACITY.md)",
                 self.bytes_max >> 20,
                 self.source.describe(),
                 self.node

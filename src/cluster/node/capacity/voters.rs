@@ -214,7 +214,7 @@ fn log_change(is_full: bool, limit: &StateLimit) {
             set_by = limit.source.describe(),
             of_node = limit.node,
             node_with_full_disk = limit.full_disk,
-            "the cluster is full and rejects new data: see docs/CAPACITY.md"
+            "the cluster is full and rejects new data: see docs/operations/CAPACITY.md"
         );
     } else {
         tracing::info!("the cluster has space for new data again");

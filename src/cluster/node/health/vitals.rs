@@ -174,7 +174,7 @@ pub(crate) async fn watch_files(node: Node) {
             file,
             "this node's data has disappeared, so the node has stopped acknowledging writes. \
                  Remount the data volume. If the data is lost, replace the node: \
-                 docs/OPERATIONS.md#replace-a-dead-machine"
+                 docs/operations/OPERATIONS.md#replace-a-dead-machine"
         );
 
         // This is reached only once, so the cell is still empty.

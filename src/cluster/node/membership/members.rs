@@ -437,7 +437,7 @@ impl NodeCluster<'_> {
                 ". These members are running with empty disks: {}. This node still has the \
                      data, so do not run `roost init` anywhere. If a majority of the disks were \
                      lost, stop this node, save its data with `roost backup --offline DATA_DIR \
-                     FILE`, and create a new cluster with `roost restore FILE` (docs/BACKUP.md)",
+                     FILE`, and create a new cluster with `roost restore FILE` (docs/operations/BACKUP.md)",
                 empty.join(", ")
             )
         }

@@ -50,10 +50,10 @@ impl Survivors {
         Some(format!(
             "node {node} has an empty disk, but {noun} {nodes} still {have} the data of its \
                  former cluster {cluster:032x}. Do not run `roost init`. If that cluster still \
-                 has a quorum, replace node {node} under a new id (docs/OPERATIONS.md). \
+                 has a quorum, replace node {node} under a new id (docs/operations/OPERATIONS.md). \
                  Otherwise stop {noun} {nodes}, save the data there with `roost backup --offline \
                  DATA_DIR FILE`, and create a new cluster with `roost restore FILE` \
-                 (docs/BACKUP.md)"
+                 (docs/operations/BACKUP.md)"
         ))
     }
 }

@@ -600,7 +600,7 @@ fn normalize_value(value: &Value) -> Option<Value> {
 /// response.
 #[utoipa::path(put, path = "/v1/policies/{kind}/{name}", tag = "policies",
     params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if no policy with this name exists")),
-    request_body(content = serde_json::Value, description = "The policy. docs/PROTECTION.md explains the fields. An override can specify `service` \
+    request_body(content = serde_json::Value, description = "The policy. docs/reference/POLICIES.md explains the fields. An override can specify `service` \
          and `namespace` instead of `pattern`"),
     responses((status = 200, description = "The policy is in effect", body = PolicySet)))]
 pub(crate) async fn set_policy(

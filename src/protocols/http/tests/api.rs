@@ -30,7 +30,7 @@ use crate::http::tests::requests::{Request, lines, operations};
 
 /// The number of fuzzed requests at full size. Set `ROOST_API_CASES` for more.
 const HOSTILE_CASES: u64 = 1_500;
-/// The status codes that `docs/HTTP.md` lists for client errors.
+/// The status codes that `docs/guides/HTTP.md` lists for client errors.
 const CLIENT_ERRORS: [u16; 10] = [400, 401, 403, 404, 405, 409, 410, 412, 413, 429];
 
 /// Two nodes that have not joined a cluster. The first one serves the HTTP API.

@@ -14,8 +14,8 @@ use roost_core::types::{
 
 use super::{TestApi, next_event};
 
-/// A client's copy of an instance list, maintained as `docs/SERVICES.md` describes. Maps each path
-/// to the instance's ID, `incarnation` and `modified`.
+/// A client's copy of an instance list, maintained as `docs/guides/SERVICES.md` describes. Maps
+/// each path to the instance's ID, `incarnation` and `modified`.
 #[derive(Default)]
 pub(super) struct ListCopy(BTreeMap<String, (String, u64, u64)>);
 

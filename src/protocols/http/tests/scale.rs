@@ -146,7 +146,7 @@ fn read_with_cost(tree: &Tree, service: usize, since: Zxid) -> ((Value, u64), (V
     (whole, delta)
 }
 
-/// Computes the checksum of a service's registrations, as `docs/SERVICES.md` describes.
+/// Computes the checksum of a service's registrations, as `docs/guides/SERVICES.md` describes.
 fn checksum_of(view: &Value) -> String {
     let signs = view["providers"].as_array().unwrap().iter().map(|instance| {
         let number = |field: &str| instance[field].as_u64().unwrap();

@@ -1,5 +1,5 @@
 //! Everything that can postpone an expiry. The rows follow the table under guarantee 15 in
-//! `docs/CONSISTENCY.md`, and the methods follow the rows. Add a new cause to both tables.
+//! `docs/guides/GUARANTEES.md`, and the methods follow the rows. Add a new cause to both tables.
 //!
 //! | | cause | where |
 //! |---|---|---|

@@ -52,7 +52,7 @@ fn second_leader_finding(node: &Node, other: &NodeDescription) -> Option<Finding
          other by node {leader} at {leader_addr}"
     );
     let remedy = "one of them was started from old copies of the disks. Stop its nodes, and empty \
-        their data directories: docs/MEMBERSHIP.md#two-clusters-with-one-id";
+        their data directories: docs/operations/MEMBERSHIP.md#two-clusters-with-one-id";
     Some(Finding::new(Urgency::Critical, "two_leaders", message, remedy))
 }
 
@@ -62,7 +62,7 @@ fn other_history_finding(other: &NodeDescription) -> Option<Finding> {
         other.peer_addr()
     );
     let remedy = "do not empty its data directory. Those nodes were started from old copies of \
-        their disks: docs/MEMBERSHIP.md#two-clusters-with-one-id";
+        their disks: docs/operations/MEMBERSHIP.md#two-clusters-with-one-id";
 
     let is_waiting = other.disputes_removal && other.leader_addr.is_none();
     is_waiting.then(|| Finding::new(Urgency::Critical, "other_history", message, remedy))
@@ -78,7 +78,8 @@ fn small_learner_finding(node: &Node, other: &NodeDescription) -> Option<Finding
         "node {id} cannot become a voter, because it can only hold a state of {} MiB",
         other.state_bytes_max? >> 20
     );
-    let remedy = "give it as much disk space and memory as the other nodes: docs/CAPACITY.md";
+    let remedy =
+        "give it as much disk space and memory as the other nodes: docs/operations/CAPACITY.md";
     Some(Finding::new(Urgency::Warning, "small_node", message, remedy).of_nodes(vec![id]))
 }
 
@@ -97,7 +98,7 @@ fn zone_finding(node: &Node, fellows: &[&NodeDescription]) -> Option<Finding> {
         voters.len()
     );
     let remedy = "run nodes in three zones, and keep membership.voters_min low enough for the \
-        leader to spread the votes: docs/MEMBERSHIP_REFERENCE.md#zones";
+        leader to spread the votes: docs/operations/MEMBERSHIP_REFERENCE.md#zones";
 
     // With two zones, one of them has to have the majority.
     let urgency = if votes.len() > 2 { Urgency::Warning } else { Urgency::Notice };
@@ -109,13 +110,15 @@ fn remedy_for(finding: &Finding) -> Option<&'static str> {
         "node_down" | "node_failed" => {
             "check the node's log. If its machine or disk is lost, start a node with an empty data \
              directory. While there is a quorum, the leader replaces and removes lost members: \
-             docs/MEMBERSHIP_REFERENCE.md#what-the-leader-does"
+             docs/operations/MEMBERSHIP_REFERENCE.md#what-the-leader-does"
         }
         "no_writes" if finding.remedy.contains("restore the cluster") => {
             "start the nodes that are down, or repair the network between them. If a majority of \
-             the disks are lost, see docs/MEMBERSHIP.md#recover-from-a-lost-quorum"
+             the disks are lost, see docs/operations/MEMBERSHIP.md#recover-from-a-lost-quorum"
         }
-        "voters" => "run three or five nodes: docs/MEMBERSHIP.md#change-the-number-of-nodes",
+        "voters" => {
+            "run three or five nodes: docs/operations/MEMBERSHIP.md#change-the-number-of-nodes"
+        }
         "copy" => "delete the copy. A node with an empty data directory joins on its own",
         _ => return None,
     })

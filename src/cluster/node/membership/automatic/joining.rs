@@ -107,7 +107,7 @@ fn leader_to_join(found: &JoinSurvey) -> Result<&str, String> {
     {
         return Err(format!(
             "the nodes at membership.join disagree on whether the leader is at {first} or at \
-             {second}. If that lasts, see docs/MEMBERSHIP.md#two-clusters-with-one-id"
+             {second}. If that lasts, see docs/operations/MEMBERSHIP.md#two-clusters-with-one-id"
         ));
     }
 
@@ -115,7 +115,7 @@ fn leader_to_join(found: &JoinSurvey) -> Result<&str, String> {
         format!(
             "this node is empty and cannot join, because the cluster has no leader. The node at \
              {} still has data. If a majority of the voters' disks are lost for good, run `roost \
-             recover` there (docs/MEMBERSHIP.md)",
+             recover` there (docs/operations/MEMBERSHIP.md)",
             first.peer_addr()
         )
     })
@@ -192,7 +192,7 @@ fn explain_missing_leader(node: &Node, found: &JoinSurvey, own: &Member) -> Stri
         return format!(
             "members have moved ({}), and only a leader can change addresses. Give them their old \
              addresses back, or start all voters and run `roost recover` on the node at {best} \
-             (docs/MEMBERSHIP.md#change-addresses)",
+             (docs/operations/MEMBERSHIP.md#change-addresses)",
             moves.join(", ")
         );
     }
@@ -204,7 +204,7 @@ fn explain_missing_leader(node: &Node, found: &JoinSurvey, own: &Member) -> Stri
     }
     format!(
         "these empty nodes cannot join without a leader: {}. If a majority of the voters' disks \
-         are lost for good, run `roost recover` on the node at {best} (docs/MEMBERSHIP.md)",
+         are lost for good, run `roost recover` on the node at {best} (docs/operations/MEMBERSHIP.md)",
         empty.join(", ")
     )
 }

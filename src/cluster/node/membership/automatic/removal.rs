@@ -56,7 +56,7 @@ pub(in crate::node::membership) async fn believe_removal(node: &Node, peer: &Pee
 fn describe_doubt(doubt: &str) -> String {
     format!(
         "does not have this node as a member, but {doubt}. This node keeps its data, because the \
-         other one may run on an old copy of a disk: see docs/MEMBERSHIP.md#two-clusters-with-one-id"
+         other one may run on an old copy of a disk: see docs/operations/MEMBERSHIP.md#two-clusters-with-one-id"
     )
 }
 

@@ -42,8 +42,8 @@ function commandView(command) {
   return html`<code>${command}</code>${page ? html` (<a href=${href(page, params)}>${text.open(page)}</a>)` : nothing}`;
 }
 
-// Pages of the manual, commands, nodes and sessions.
-const NAMED = /(\bdocs\/[A-Z_]+\.md(?:#[\w-]+)?|`[^`]+`|\b[Nn]odes? \d+(?:(?:, | and )\d+)*\b|\b0x[0-9a-f]{16}\b)/;
+// Pages of the manual, commands, nodes and sessions. A page has no folder in the messages of 0.13 and earlier.
+const NAMED = /(\bdocs\/(?:[a-z]+\/)?[A-Z_]+\.md(?:#[\w-]+)?|`[^`]+`|\b[Nn]odes? \d+(?:(?:, | and )\d+)*\b|\b0x[0-9a-f]{16}\b)/;
 
 /** Returns a message of the node with links to what it names. */
 export const linked = (message) =>
@@ -52,7 +52,7 @@ export const linked = (message) =>
     .map((piece, at) => {
       if (at % 2 === 0) return piece;
       if (piece.startsWith('`')) return commandView(piece.slice(1, -1));
-      if (piece.startsWith('docs/')) return manualLink(piece.slice('docs/'.length));
+      if (piece.startsWith('docs/')) return manualLink(piece.split('/').at(-1));
       return html`<a href=${piece.startsWith('0x') ? href('session', { id: piece }) : href('nodes')}>${piece}</a>`;
     });
 

@@ -27,7 +27,7 @@ function parsed({ fields, reason }) {
 
 const set = () => ({
   title: text.actions.policy.title,
-  about: html`${words.fields} ${manualLink('TRAFFIC.md#change-weight-status-or-labels')}, ${manualLink('PROTECTION.md')}`,
+  about: html`${words.fields} ${manualLink('TRAFFIC.md#change-weight-status-or-labels')}, ${manualLink('POLICIES.md')}`,
   send: text.actions.policy.send,
   isWide: true,
   fields: {

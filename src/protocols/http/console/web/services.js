@@ -52,7 +52,7 @@ function gridOf(services, label) {
 
 const list = ({ services, matched, totals }, { q, only, by, skip = 0 }) => {
   if (!services.length) {
-    return html`<p class="quiet">${!totals.services ? html`${words.none} ${manualLink('INTEGRATION.md')}` : q ? words.noneFound : words.noneTroubled}</p>`;
+    return html`<p class="quiet">${!totals.services ? html`${words.none} ${manualLink('REGISTER.md')}` : q ? words.noneFound : words.noneTroubled}</p>`;
   }
   const rows = steady.order(services, (one) => fullName(one.namespace, one.name));
   const columns = [
