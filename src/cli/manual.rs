@@ -383,8 +383,8 @@ mod tests {
     fn a_page_is_found_by_its_name_or_by_words_from_its_title() {
         let manual = all();
         for (query, heading) in [
-            ("traffic", "# Deploy and drain instances, set weights"),
-            ("DRAIN", "# Deploy and drain instances, set weights"),
+            ("traffic", "# Traffic: deploy and drain instances, set weights"),
+            ("DRAIN", "# Traffic: deploy and drain instances, set weights"),
             ("traffic-reference", "# Traffic reference"),
             ("policies", "# Policies"),
             ("web console", "# The web console"),

@@ -1,6 +1,6 @@
 """Sends the same requests to roost and to a real Eureka server, and compares the responses.
 
-The random requests avoid the differences that docs/compatibility/EUREKA_REFERENCE.md lists, and a second test shows those.
+The random requests avoid the differences that docs/compatibility/EUREKA.md lists, and a second test shows those.
 ROOST_OPS sets the number of random requests, and ROOST_SEED selects other ones."""
 
 import collections

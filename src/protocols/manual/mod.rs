@@ -103,14 +103,12 @@ macro_rules! all_pages {
             "Client libraries" in "docs/guides/":
                 "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md"
-                "SDK" "SDK_REFERENCE";
+                "SDK";
             "Operations" in "docs/operations/":
                 "INSTALL" "SECURITY" "MONITORING" "OPERATIONS" "BACKUP" "TROUBLESHOOTING" "CONSOLE"
-                "CAPACITY" "MEMBERSHIP" "LOAD_BALANCER" "KUBERNETES" "KUBERNETES_MIRROR" "SITES"
-                "MONITORING_REFERENCE" "BACKUP_REFERENCE" "MEMBERSHIP_REFERENCE";
+                "CAPACITY" "MEMBERSHIP" "LOAD_BALANCER" "KUBERNETES" "KUBERNETES_MIRROR" "SITES";
             "Other registries' clients" in "docs/compatibility/":
-                $($interface)+ "MIGRATION_ZOOKEEPER" "MIGRATION"
-                "EUREKA_REFERENCE" "NACOS_REFERENCE" "XDS_REFERENCE" "DNS_REFERENCE";
+                $($interface)+ "MIGRATION_ZOOKEEPER" "MIGRATION";
             "Reference" in "docs/reference/":
                 "CONFIGURATION" "COMMANDS" "POLICIES" "NOTIFICATIONS" "LIMITS" "OVERLOAD" "ERRORS"
                 "METRICS"

@@ -98,7 +98,7 @@ fn zone_finding(node: &Node, fellows: &[&NodeDescription]) -> Option<Finding> {
         voters.len()
     );
     let remedy = "run nodes in three zones, and keep membership.voters_min low enough for the \
-        leader to spread the votes: docs/operations/MEMBERSHIP_REFERENCE.md#zones";
+        leader to spread the votes: docs/operations/MEMBERSHIP.md#zones";
 
     // With two zones, one of them has to have the majority.
     let urgency = if votes.len() > 2 { Urgency::Warning } else { Urgency::Notice };
@@ -110,7 +110,7 @@ fn remedy_for(finding: &Finding) -> Option<&'static str> {
         "node_down" | "node_failed" => {
             "check the node's log. If its machine or disk is lost, start a node with an empty data \
              directory. While there is a quorum, the leader replaces and removes lost members: \
-             docs/operations/MEMBERSHIP_REFERENCE.md#what-the-leader-does"
+             docs/operations/MEMBERSHIP.md#what-the-leader-does"
         }
         "no_writes" if finding.remedy.contains("restore the cluster") => {
             "start the nodes that are down, or repair the network between them. If a majority of \
