@@ -225,7 +225,7 @@ struct RunArgs {
     #[arg(long, value_enum, default_value = "proxies")]
     net: Net,
     /// Read the schedule from this file instead of generating it from the seed. `--seed`, `--nodes`
-    /// and `--duration` override its first line. jepsen-like/README.md describes the language.
+    /// and `--duration` override its first line. jepsen-like/EXTENDING.md describes the language.
     #[arg(long)]
     schedule: Option<PathBuf>,
     /// Output directory for the histories, the summary and the report. Created if missing.

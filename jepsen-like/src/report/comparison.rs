@@ -80,7 +80,7 @@ const METHOD: &str = "<h2>Method</h2>\n<ul><li>Every run starts a new cluster of
      registers a new instance, reads the list and subscribes. A probe counts as with or without a \
      quorum only if it started and ended within the same fault.</li><li>In the coordination \
      workload, shards choose their primaries through the registry, and an operator takes instances \
-     out of service. The README of the suite describes how CP and AP clients do \
+     out of service. jepsen-like/WORKLOADS.md describes how CP and AP clients do \
      that.</li><li>Each figure is the median across seeds, with the \
      minimum and maximum. Two systems are considered different if these ranges are more than \
      0.25 apart.</li><li>A run counts only if it had enough activity and its faults had an \

@@ -8,7 +8,7 @@
 //! at 26s for 4s one-way n1 -> n3
 //! ```
 //!
-//! The section "Write a schedule" of this crate's README defines the language and every fault.
+//! The section "Write a schedule" of EXTENDING.md defines the language and every fault.
 //!
 //! Faults may overlap. A node runs unless some fault keeps it down, and a link is open unless some
 //! fault cuts it. There is no healing step, because each fault ends on its own.
@@ -38,7 +38,7 @@ pub use scenario::Scenario;
 
 use std::collections::BTreeSet;
 
-/// A plan of faults. The crate's README describes its text form, which round-trips through
+/// A plan of faults. EXTENDING.md describes its text form, which round-trips through
 /// [`std::fmt::Display`] and [`std::str::FromStr`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
@@ -76,7 +76,7 @@ impl Step {
 
 /// A fault that the nemesis can inject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the README explains them")]
+#[allow(missing_docs, reason = "EXTENDING.md explains them")]
 pub enum Fault {
     Kill(Vec<NodeRef>),
     KillAll,

@@ -288,7 +288,7 @@ fn parse_percent(word: &str) -> Result<u8, String> {
 fn unknown_fault(text: &str) -> String {
     format!(
         "{text:?} is not a fault, or has the wrong arguments: see \"Write a schedule\" in \
-         jepsen-like/README.md"
+         jepsen-like/EXTENDING.md"
     )
 }
 

@@ -46,11 +46,11 @@ fn every_fault_round_trips() {
 }
 
 #[test]
-fn the_readme_describes_every_fault() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
-    let readme = std::fs::read_to_string(path).unwrap();
+fn the_manual_describes_every_fault() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/EXTENDING.md");
+    let manual = std::fs::read_to_string(path).unwrap();
     for name in ALL.lines().skip(1).filter_map(|line| line.split(' ').nth(4)) {
-        let is_listed = [' ', '`'].iter().any(|end| readme.contains(&format!("| `{name}{end}")));
+        let is_listed = [' ', '`'].iter().any(|end| manual.contains(&format!("| `{name}{end}")));
         assert!(is_listed, "{name}");
     }
 }

@@ -1,1 +1,1 @@
-"""The guarantees as an application sees them. jepsen-like/README.md describes the faults and the checks."""
+"""The guarantees as an application sees them. jepsen-like/WORKLOADS.md describes the faults and the checks."""
