@@ -706,6 +706,8 @@ fn documents_refer_only_to_files_that_exist() {
         "CONTRIBUTING.md",
         ".github/SECURITY.md",
         "tests/README.md",
+        "benchmarks/README.md",
+        "benchmarks/FAULTS.md",
     ];
     documents.extend(others.map(str::to_owned));
     let tops = ["jepsen-like/", "src/", "tests/", "docs/", "config/", "scripts/", ".ci/"];

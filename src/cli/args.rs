@@ -925,8 +925,11 @@ mod tests {
     #[test]
     fn commands_in_the_manual_parse() {
         let mut count = 0;
-        for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap() {
-            let path = file.unwrap().path();
+        let mut pending = vec![PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/docs"))];
+        while let Some(path) = pending.pop() {
+            if let Ok(entries) = std::fs::read_dir(&path) {
+                pending.extend(entries.map(|entry| entry.unwrap().path()));
+            }
             if path.extension().is_none_or(|extension| extension != "md") {
                 continue;
             }

@@ -118,8 +118,12 @@ fn find_page(manual: &Manual, query: &str) -> Option<String> {
         }
     }
 
-    let [name] = names[..] else { return None };
-    manual.markdown(name)
+    match (names.as_slice(), wanted.split_last()) {
+        ([name], _) => manual.markdown(name),
+        // A guide can include its reference, which was a page of its own until 0.13.0.
+        ([], Some((last, subject))) if last == "reference" => find_page(manual, &subject.join(" ")),
+        _ => None,
+    }
 }
 
 /// Splits `text` into lowercase words, without punctuation.
@@ -387,9 +391,68 @@ mod tests {
             ("DRAIN", "# Traffic: deploy and drain instances, set weights"),
             ("traffic-reference", "# Traffic reference"),
             ("policies", "# Policies"),
+            ("docs/operations/CAPACITY.md", "# Capacity"),
+            ("jepsen-like/README.md", "# Chaos tests"),
+            ("protection", "# Policies"),
+            ("Rust SDK reference", "# Rust SDK"),
             ("web console", "# The web console"),
         ] {
             assert_eq!(find_page(&manual, query).unwrap().lines().next(), Some(heading), "{query}");
+        }
+    }
+
+    #[test]
+    fn every_released_page_and_section_is_still_found() {
+        let manual = all();
+        let site = manual.site();
+        let script = page(site, "moved-names.js").trim_start_matches("const MOVED = ");
+        let moved: BTreeMap<&str, &str> =
+            serde_json::from_str(script.trim_end_matches([';', '\n'])).unwrap();
+
+        let released = include_str!("../../tests/released/manual.txt").lines();
+        let mut missing = Vec::new();
+        for line in released.filter(|line| !line.starts_with('#')) {
+            let mut words = line.split(' ');
+            let name = words.next().unwrap();
+            assert!(manual.markdown(&format!("docs/{name}.md")).is_some(), "{name} is gone");
+
+            // Rendering a page for each of its sections would be slow, so look at the site first.
+            let html = page(site, &format!("{name}.html"));
+            for anchor in words.filter(|anchor| !html.contains(&format!(" id=\"{anchor}\""))) {
+                let section = format!("{name}#{anchor}");
+                if manual.section(&section).is_none() {
+                    missing.push(section);
+                }
+            }
+        }
+        assert!(missing.is_empty(), "add to src/protocols/manual/moved.txt: {missing:#?}");
+
+        // A browser follows one entry, and an entry must not hide a name that is in use.
+        let exists = |name: &str| {
+            let (name, anchor) = name.split_once('#').unwrap_or((name, ""));
+            let id = format!(" id=\"{anchor}\"");
+            manual.pages().any(|(known, _)| known == name)
+                && (anchor.is_empty() || page(site, &format!("{name}.html")).contains(&id))
+        };
+        for (former, today) in moved {
+            assert!(!exists(former) && exists(today), "{former} -> {today}");
+        }
+    }
+
+    #[test]
+    fn a_section_is_found_by_the_name_that_an_earlier_release_printed() {
+        let manual = all();
+        for (query, heading) in [
+            ("docs/CAPACITY.md#disk-space", "Disk space"),
+            ("docs/PROTECTION.md#name-a-service", "Name a service"),
+            ("MEMBERSHIP_REFERENCE#zones", "Zones"),
+            ("docs/BACKUP.md#if-a-majority-is-lost", "Recover from quorum loss"),
+            ("limits#fair-sharing", "Fair sharing"),
+            ("DNS_REFERENCE#dns-reference", "DNS"),
+        ] {
+            let text = look_up(&manual, query).unwrap();
+            let first = text.lines().next().unwrap();
+            assert!(first.ends_with(&format!("# {heading}")), "{query}: {first}");
         }
     }
 

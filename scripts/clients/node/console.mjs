@@ -886,6 +886,21 @@ const tests = {
     });
   },
 
+  async 'the URLs that this and earlier releases print lead to their sections'() {
+    await visit('docs/', async (page) => {
+      for (const [printed, today] of [
+        ['operations/CAPACITY.md#disk-space', 'CAPACITY.html#disk-space'],
+        ['PROTECTION.md#name-a-service', 'POLICIES.html#name-a-service'],
+        ['MEMBERSHIP_REFERENCE.html#zones', 'MEMBERSHIP.html#zones'],
+        ['LIMITS.html#fair-sharing', 'OVERLOAD.html#fair-sharing'],
+      ]) {
+        await page.goto(`${NODES[0]}/docs/${printed}`, { waitUntil: 'commit' });
+        await page.locator(`#${today.split('#')[1]}:target`).waitFor();
+        await page.waitForURL(`${NODES[0]}/docs/${today}`);
+      }
+    });
+  },
+
   async 'each page of the manual that the console names exists'() {
     await visit('ui/', async (page) => {
       const folder = await page.locator('link[href$="style.css"]').evaluate((link) => link.href.replace('style.css', ''));

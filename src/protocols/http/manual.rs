@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::{HeaderValue, Uri};
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 
 use super::{HttpExtras, answer, error};
@@ -25,26 +25,45 @@ pub(super) fn routes(extras: Arc<HttpExtras>) -> Router {
         .route("/docs", get(async || answer::redirect("docs/")))
         .route("/docs/", get(index))
         .route("/docs/{name}", get(serve_file))
+        .route("/docs/{folder}/{name}", get(redirect_to_file))
         .with_state(extras)
 }
 
-/// Serves a file of the manual. Error messages refer to pages as `docs/NAME.md`, so that name works
-/// too.
+/// Returns the name and content of the site's file `name`. Messages refer to a page as `NAME.md`,
+/// so that name works too.
+fn find_file<'a>(extras: &'a HttpExtras, name: &str) -> Option<(&'a String, &'a Vec<u8>)> {
+    let site = extras.manual.as_ref().map(Manual::site)?;
+    let page = format!("{}.html", name.trim_end_matches(".md"));
+    site.get_key_value(name).or_else(|| site.get_key_value(&page))
+}
+
+/// Serves a file of the manual.
 async fn serve_file(
     State(extras): State<Arc<HttpExtras>>,
     Path(name): Path<String>,
     uri: Uri,
 ) -> Response {
-    let site = extras.manual.as_ref().map(Manual::site);
-    let page = format!("{}.html", name.trim_end_matches(".md"));
-    let found =
-        site.and_then(|site| site.get_key_value(&name).or_else(|| site.get_key_value(&page)));
-    let Some((name, content)) = found else { return error::not_found(uri.path()) };
+    let Some((name, content)) = find_file(&extras, &name) else {
+        return error::not_found(uri.path());
+    };
 
     // Pages link to assets with a version in the query string, so those URLs can be cached forever.
     let cache_control =
         if uri.query().is_some() { "max-age=31536000, immutable" } else { "no-cache" };
     answer::file(name, content.clone(), cache_control, POLICY)
+}
+
+/// Redirects a path of the repository, as messages print it, to the site, which has no folders. The
+/// URL is relative, so that it works behind a proxy that adds a prefix.
+async fn redirect_to_file(
+    State(extras): State<Arc<HttpExtras>>,
+    Path((_folder, name)): Path<(String, String)>,
+    uri: Uri,
+) -> Response {
+    match find_file(&extras, &name) {
+        Some((name, _)) => Redirect::temporary(&format!("../{name}")).into_response(),
+        None => error::not_found(uri.path()),
+    }
 }
 
 #[cfg(test)]
@@ -75,6 +94,8 @@ mod tests {
                 "/docs/REQUESTS_ZNODES.html",
                 "<h2 id=\"get-v1znodespath\">GET /v1/znodes/{path}</h2>",
             ),
+            ("/docs/PROTECTION.md", "<h1 id=\"policies\">Policies</h1>"),
+            ("/docs/MEMBERSHIP_REFERENCE.html", "<h2 id=\"zones\">Zones</h2>"),
             ("/docs/ERRORS.html", "<h2 id=\"no_leader\">no_leader</h2>"),
         ] {
             let (status, headers, body) = get(uri).await;
@@ -88,7 +109,10 @@ mod tests {
         assert!(headers[header::CACHE_CONTROL].to_str().unwrap().contains("immutable"));
 
         assert_eq!(get("/docs").await.1[header::LOCATION], "docs/");
-        for missing in ["/docs/NOTHING.md", "/docs/..%2FCargo.toml"] {
+        let (status, headers, _) = get("/docs/operations/CAPACITY.md").await;
+        assert!(status == 307 && headers[header::LOCATION] == "../CAPACITY.html", "{headers:?}");
+
+        for missing in ["/docs/NOTHING.md", "/docs/guides/NOTHING.md", "/docs/..%2FCargo.toml"] {
             assert_eq!(get(missing).await.0, 404, "{missing}");
         }
     }

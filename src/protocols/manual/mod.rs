@@ -2,7 +2,8 @@
 //! Markdown and as a searchable site.
 //!
 //! Every node serves the site at `/docs/`, and `roost manual --site` writes it to disk. `PAGES`
-//! lists the pages in order.
+//! lists the pages in order. Their names are unique across the folders of `docs/`, so the site and
+//! `roost manual` need no folders. `moved` keeps the names of earlier releases working.
 //!
 //! A page can end with a `<!-- generated: NAME -->` line, which `reference` replaces with text
 //! generated from the source code, so that nothing is written twice. The file itself has a copy of
@@ -10,9 +11,10 @@
 //!
 //! `html` converts Markdown to HTML, and escapes raw HTML. `search` builds the index that both the
 //! site and `roost manual` use, and `terms` has its vocabulary. The stylesheet and the site's
-//! search script are in `web/`.
+//! scripts are in `web/`.
 
 mod html;
+mod moved;
 mod reference;
 mod search;
 mod terms;
@@ -104,6 +106,11 @@ macro_rules! all_pages {
                 "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md"
                 "SDK";
+            "Chaos suite" in "":
+                "CHAOS" = "jepsen-like/README.md"
+                "CHAOS_WORKLOADS" = "jepsen-like/WORKLOADS.md"
+                "CHAOS_EXTENDING" = "jepsen-like/EXTENDING.md"
+                "CHAOS_REFERENCE" = "jepsen-like/REFERENCE.md";
             "Operations" in "docs/operations/":
                 "INSTALL" "SECURITY" "MONITORING" "OPERATIONS" "BACKUP" "TROUBLESHOOTING" "CONSOLE"
                 "CAPACITY" "MEMBERSHIP" "LOAD_BALANCER" "KUBERNETES" "KUBERNETES_MIRROR" "SITES";
@@ -142,15 +149,18 @@ macro_rules! files {
 static FILES: &[Asset] = files! {
     "docs/images/console.png" "docs/images/design.svg" "docs/images/concepts.svg"
     "docs/images/partition.svg" "benchmarks/FAULTS.svg" "benchmarks/FAULTS.jsonl"
-    "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
+    "src/protocols/manual/web/search.js" "src/protocols/manual/web/moved.js"
+    "src/protocols/manual/web/style.css"
     "config/node.toml" "config/cluster-3/1.toml" "config/nginx-upstream.conf.j2"
     "config/envoy-endpoints.json.j2"
     "config/monitoring/prometheus-rules.yml" "config/monitoring/grafana-dashboard.json" "packaging/kubernetes/roost.yaml"
     "packaging/kubernetes/roost-automatic.yaml"
 };
-/// The generated scripts that contain the text of every section, and the search index.
+/// The generated scripts that contain the text of every section, the search index, and the names
+/// of earlier releases.
 const SECTIONS: &str = "sections.js";
 const INDEX: &str = "search-index.js";
+const MOVED_NAMES: &str = "moved-names.js";
 
 /// The manual for this version of roost.
 #[derive(Debug)]
@@ -177,17 +187,23 @@ impl Manual {
         PAGES.iter().map(|page| (page.name, page.title()))
     }
 
-    /// Returns a page as Markdown. `name` is case-insensitive, and may include the `docs/` prefix
-    /// and the `.md` extension.
+    /// Returns a page as Markdown. `name` is the page's name in any case, or the path of its file,
+    /// in this release or an earlier one.
     pub fn markdown(&self, name: &str) -> Option<String> {
-        let name = name.trim_start_matches("docs/").trim_end_matches(".md");
+        let name = page_name(name);
+        let name = moved::successor(name).unwrap_or(name);
         let has_name = |page: &&Page| page.name.eq_ignore_ascii_case(name);
         PAGES.iter().find(has_name).map(|page| self.expand(page))
     }
 
-    /// Returns a section and its subsections as Markdown. `name` has the form `PAGE#anchor`.
+    /// Returns a section and its subsections as Markdown. `name` has the form `PAGE#anchor`, as in
+    /// this release or an earlier one.
     pub fn section(&self, name: &str) -> Option<String> {
         let (page, anchor) = name.split_once('#')?;
+        if let Some(successor) = moved::successor(&format!("{}#{anchor}", page_name(page))) {
+            return self.section(successor).or_else(|| self.markdown(successor));
+        }
+
         let markdown = self.markdown(page)?;
         let (_, sections) = html::render(&markdown, |_| None);
 
@@ -268,6 +284,9 @@ impl Manual {
             sections.into_iter().map(|(page, section)| section_entry(page, section)).collect();
         site.insert(SECTIONS.to_owned(), format!("const SECTIONS = {sections};\n").into_bytes());
 
+        let moved = serde_json::json!(*moved::MOVED);
+        site.insert(MOVED_NAMES.to_owned(), format!("const MOVED = {moved};\n").into_bytes());
+
         // Asset URLs include a checksum, so that browsers can cache them and still fetch new
         // versions.
         let mut checksum = crc32fast::Hasher::new();
@@ -278,7 +297,11 @@ impl Manual {
 
         for (page, body) in PAGES.iter().zip(bodies) {
             let document = self.render_document(page, &body, &version);
-            site.insert(format!("{}.html", page.name), document.into());
+
+            // A copy, unlike a redirect, also works in a site that has been written to disk.
+            for name in moved::former_pages(page.name).chain([page.name]) {
+                site.insert(format!("{name}.html"), document.clone().into());
+            }
         }
         site
     }
@@ -303,6 +326,8 @@ impl Manual {
              <meta name=\"viewport\" content=\"width=device-width\">\n\
              <title>{title} – roost {release}</title>\n\
              <link rel=\"stylesheet\" href=\"style.css?{version}\">\n\
+             <script defer src=\"{MOVED_NAMES}?{version}\"></script>\n\
+             <script defer src=\"moved.js?{version}\"></script>\n\
              <script defer src=\"{SECTIONS}?{version}\"></script>\n\
              <script defer src=\"{INDEX}?{version}\"></script>\n\
              <script defer src=\"search.js?{version}\"></script>\n\
@@ -329,14 +354,15 @@ impl Page {
     }
 
     /// Returns the factor for this page's scores in a search. Someone who asks a question usually
-    /// wants a guide, and rarely the history or the internals.
+    /// wants a guide to the core, and rarely the history or the internals.
     fn search_weight(&self) -> f64 {
-        match self.part {
-            _ if self.name == "CHANGELOG" => 0.3,
-            "Contribute" => 0.3,
-            "Guides" | "Client libraries" | "Operations" => 1.0,
-            "" | "Other registries' clients" => 0.85,
-            "Reference" => 0.8,
+        match (self.part, self.name) {
+            (_, "CONCEPTS") => 1.1,
+            (_, "CHANGELOG") | ("Contribute", _) => 0.3,
+            ("Guides", _) => 1.0,
+            ("Operations", _) => 0.9,
+            ("" | "Client libraries" | "Chaos suite" | "Other registries' clients", _) => 0.85,
+            ("Reference", _) => 0.8,
             _ => 0.6,
         }
     }
@@ -362,6 +388,18 @@ fn build_index(sections: &[(&Page, Section)]) -> Index {
 /// Returns a section's entry in the site's list of sections: URL, page title, heading and text.
 fn section_entry(page: &Page, Section { anchor, heading, text, .. }: Section) -> serde_json::Value {
     serde_json::json!([format!("{}.html#{anchor}", page.name), page.title(), heading, text])
+}
+
+/// Returns the page name in `reference`, which is a name such as `backup`, or a path such as
+/// `docs/operations/BACKUP.md`. Until 0.13.0, paths had no folder after `docs/`.
+fn page_name(reference: &str) -> &str {
+    if reference.starts_with("docs/") {
+        return file_name(reference).trim_end_matches(".md");
+    }
+
+    // A bare `README.md` has always selected the page of that name, and not the home page.
+    let page = PAGES.iter().find(|page| page.file == reference && reference.contains('/'));
+    page.map_or(reference.trim_end_matches(".md"), |page| page.name)
 }
 
 /// Returns the file name in a path.

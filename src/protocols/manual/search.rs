@@ -22,6 +22,10 @@ use super::terms::{self, SPECIAL_SUBJECTS, SYNONYMS};
 const SATURATION: f64 = 2.0;
 const LENGTH_INFLUENCE: f64 = 0.6;
 
+/// The power to which a term's rarity is raised. Above 1, the precise word of a question, such as
+/// `ephemeral`, outweighs a common one, such as `node`, even if that is in a heading.
+const RARITY_EXPONENT: f64 = 1.3;
+
 /// The bonus for a term that is a section's whole heading. The terms of a longer one get less.
 const HEADING_BONUS: f64 = 5.0;
 /// The bonus for a term in the page's title, or in another heading above the section.
@@ -39,7 +43,7 @@ pub(super) struct Document<'a> {
     pub(super) context: Vec<&'a str>,
     pub(super) heading: &'a str,
     pub(super) text: &'a str,
-    /// The factor for all scores of this section, from 0 to 1.
+    /// The factor for all scores of this section.
     pub(super) weight: f64,
 }
 
@@ -78,6 +82,7 @@ impl Index {
             // A precise word stays rare, even if it has a common synonym.
             let sections_with_term = own.get(term).unwrap_or(sections).len();
             let rarity = (documents.len() as f64 / sections_with_term as f64).ln_1p();
+            let rarity = rarity.powf(RARITY_EXPONENT);
 
             let scores = sections.iter().map(|&(position, relevance)| {
                 let score = SCORE_SCALE * documents[position].weight * rarity * relevance;
@@ -180,7 +185,9 @@ fn count_terms(document: &Document<'_>, cache: &mut TermCache) -> BTreeMap<Strin
     cache.for_each_term(document.text, |term| found.entry(term).or_default().in_text += 1);
     for heading in &document.context {
         cache.for_each_term(heading, |term| found.entry(term).or_default().is_in_context = true);
-    } // Count the parts of an identifier separately, and not the number of a step.
+    }
+
+    // Count the parts of an identifier separately, and not the number of a step.
     let letters = document.heading.replace(|c: char| !c.is_ascii_alphabetic(), " ");
     let topics = terms::query_terms(&letters).len().max(1);
     let share = (topics as f64).sqrt().recip();

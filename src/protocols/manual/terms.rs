@@ -11,7 +11,7 @@ const IGNORED: &str = "a about after all am an and another any are as at be beca
     being but by can could did didn do does doesn doing don for from get gets getting had has have \
     how i if in into is isn it its me much my need needs of often on or our please possible s \
     should so some t that the their them then there these they this to too us use used uses using \
-    want was way we were what when where which who why will with won would you your";
+    want was way we were what when where which who why will with won work works would you your";
 
 /// The endings that are replaced in a word, so that `upgrading` finds `upgrade`, and `deletion`
 /// finds `delete`. Each step applies the first of its rules that fits.
@@ -54,6 +54,7 @@ pub(super) const SYNONYMS: &[&str] = &[
     "migrate move",
     "check verify validate",
     "troubleshoot debug diagnose",
+    "simulate inject",
     // Things
     "node server member machine",
     "instance provider",
@@ -84,6 +85,8 @@ pub(super) const SYNONYMS: &[&str] = &[
     "console ui dashboard gui",
     "command cli terminal",
     "alert alarm",
+    "chaos jepsen",
+    "tour tutorial quickstart",
     "site datacenter dc region",
     "container docker podman",
     "kubernetes k8s helm",

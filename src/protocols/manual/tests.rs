@@ -24,11 +24,27 @@ fn page<'a>(site: &'a BTreeMap<String, Vec<u8>>, name: &str) -> &'a str {
     std::str::from_utf8(&site[name]).unwrap()
 }
 
+/// The root of the repository.
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+/// Returns the paths of all files under `folder`, relative to the root of the repository.
+fn list_files(folder: &str) -> Vec<String> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(Path::new(ROOT).join(folder)).unwrap() {
+        let entry = entry.unwrap();
+        let path = format!("{folder}/{}", entry.file_name().to_str().unwrap());
+        if entry.path().is_dir() {
+            files.extend(list_files(&path));
+        } else {
+            files.push(path);
+        }
+    }
+    files
+}
+
 #[test]
 fn every_file_in_the_docs_directory_is_listed() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
-    for entry in std::fs::read_dir(folder).unwrap() {
-        let file = format!("docs/{}", entry.unwrap().file_name().to_str().unwrap());
+    for file in list_files("docs") {
         let is_listed = PAGES.iter().any(|page| page.file == file)
             || FILES.iter().any(|known| known.path == file);
         assert!(is_listed, "{file} is not in src/protocols/manual/mod.rs");
@@ -36,54 +52,64 @@ fn every_file_in_the_docs_directory_is_listed() {
 }
 
 #[test]
+fn every_page_has_its_own_name_and_is_in_the_table_of_contents() {
+    let contents = PAGES.iter().find(|page| page.name == "README").unwrap();
+    let (html, _) = html::render(&contents.text, |link| resolve_link(contents.file, link));
+
+    for page in PAGES.iter() {
+        let namesakes = PAGES.iter().filter(|other| other.name.eq_ignore_ascii_case(page.name));
+        assert_eq!(namesakes.count(), 1, "{}", page.name);
+
+        // The page on HTTP requests lists their groups.
+        let is_exempt = page.name == contents.name || page.name.starts_with("REQUESTS_");
+        let is_listed = html.contains(&format!("href=\"{}.html", page.name));
+        assert!(is_exempt || is_listed, "docs/README.md lacks {}", page.file);
+    }
+}
+
+#[test]
 fn the_container_build_context_includes_all_pages() {
     let ignored = include_str!("../../../packaging/container/Dockerfile.dockerignore").lines();
     for folder in ignored.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let excluded = PAGES.iter().find(|page| Path::new(page.file).starts_with(folder));
+        let pages = PAGES.iter().map(|page| page.file);
+        let mut embedded = pages.chain(FILES.iter().map(|file| file.path));
+        let excluded = embedded.find(|file| Path::new(file).starts_with(folder));
         assert!(excluded.is_none(), "without {folder}, the binary does not compile");
     }
 }
 
-/// Returns the concatenated contents of all text files under `folder`.
-fn read_all_files(folder: &Path) -> String {
-    let mut text = String::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            text += &read_all_files(&path);
-        } else {
-            text += &std::fs::read_to_string(path).unwrap_or_default();
-        }
-    }
-    text
-}
-
 #[test]
 fn every_page_and_heading_referenced_in_the_sources_exists() {
+    // These files test the paths of earlier releases.
+    const EXEMPT: [&str; 3] =
+        ["src/cli/manual.rs", "src/protocols/http/manual.rs", "scripts/clients/node/console.mjs"];
+
     let manual = manual();
-    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    let text: String = ["config", "packaging", "src", "scripts"]
-        .iter()
-        .map(|dir| read_all_files(&root.join(dir)))
+    let files = ["config", "packaging", "src", "scripts"].into_iter().flat_map(list_files);
+    let text: String = files
+        .filter(|file| !EXEMPT.contains(&file.as_str()))
+        .filter_map(|file| std::fs::read_to_string(Path::new(ROOT).join(file)).ok())
         .collect();
 
-    let is_link_char = |c: char| c.is_ascii_alphanumeric() || "-_.#".contains(c);
+    let is_link_char = |c: char| c.is_ascii_alphanumeric() || "-_./#".contains(c);
     let mut references = 0;
     for rest in text.split("docs/").skip(1) {
-        let name: String = rest.chars().take_while(|c| is_link_char(*c)).collect();
-        let Some((page, anchor)) = name.split_once(".md") else { continue };
+        let link: String = rest.chars().take_while(|c| is_link_char(*c)).collect();
+        let Some((path, anchor)) = link.split_once(".md") else { continue };
         let anchor = anchor.trim_start_matches('#').trim_end_matches('.');
-        let is_page_name = page.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-        if !is_page_name || ["NAME", "NOTHING"].contains(&page) {
+        let name = file_name(path);
+        let is_page_name = name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+        if !is_page_name || name == "NAME" {
             continue; // A placeholder, not a real page.
         }
 
         references += 1;
-        let page = manual.site().get(&format!("{page}.html"));
-        let page = page.unwrap_or_else(|| panic!("a message refers to docs/{name}"));
-        let id = format!("id=\"{anchor}\"");
-        let has_anchor = anchor.is_empty() || std::str::from_utf8(page).unwrap().contains(&id);
-        assert!(has_anchor, "a message refers to docs/{name}");
+        let is_file = PAGES.iter().any(|page| page.file == format!("docs/{path}.md"));
+        assert!(is_file, "a message refers to docs/{link}, which is not the path of a page");
+
+        let html = page(manual.site(), &format!("{name}.html"));
+        let has_anchor = anchor.is_empty() || html.contains(&format!("id=\"{anchor}\""));
+        assert!(has_anchor, "a message refers to docs/{link}, which has no such heading");
     }
 
     assert!(references > 20, "{references}");
@@ -190,6 +216,11 @@ fn the_search_index_contains_each_section_with_its_text() {
 /// The share of `questions.txt` for which the first result must be one of the listed sections.
 const USEFUL_PERCENT_MIN: usize = 70;
 
+/// Returns whether `answer` is the name of `section`, or of its page.
+fn is_part_of(section: &str, answer: &str) -> bool {
+    section == answer || section.split('#').next() == Some(answer)
+}
+
 #[test]
 #[ignore = "slow: indexes the whole manual, which takes about a second"]
 fn most_questions_get_a_useful_first_result() {
@@ -209,11 +240,12 @@ fn most_questions_get_a_useful_first_result() {
     let questions: Vec<_> = lines.map(|line| line.split_once(" | ").unwrap()).collect();
     let mut missed = Vec::new();
     for (question, useful) in &questions {
-        let useful: Vec<_> = useful.split(' ').map(str::to_owned).collect();
-        assert!(useful.iter().all(|name| names.contains(name)), "a section is gone: {useful:?}");
+        for answer in useful.split(' ') {
+            assert!(names.iter().any(|name| is_part_of(name, answer)), "{answer} is gone");
+        }
 
         let first = &names[index.search(question)[0]];
-        if !useful.contains(first) {
+        if !useful.split(' ').any(|answer| is_part_of(first, answer)) {
             missed.push(format!("{question} -> {first}"));
         }
     }

@@ -36,7 +36,9 @@ function search(terms) {
   for (const [at, score] of terms.flatMap(term => [...scores(term)])) {
     const { sum, count } = totals.get(at) ?? { sum: 0, count: 0 };
     totals.set(at, { sum: sum + score, count: count + 1 });
-  }  const isWanted = at => !INDEX.subjects[at].length || terms.some(term => INDEX.subjects[at].includes(term));
+  }
+
+  const isWanted = at => !INDEX.subjects[at].length || terms.some(term => INDEX.subjects[at].includes(term));
   const rank = at => totals.get(at).sum * totals.get(at).count * (isWanted(at) ? 100 : INDEX.otherSubjectPercent);
   return [...totals.keys()].sort((a, b) => rank(b) - rank(a) || a - b);
 }
