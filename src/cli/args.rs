@@ -925,7 +925,8 @@ mod tests {
     #[test]
     fn commands_in_the_manual_parse() {
         let mut count = 0;
-        let mut pending = vec![PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/docs"))];
+        let mut pending =
+            vec![std::path::PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/docs"))];
         while let Some(path) = pending.pop() {
             if let Ok(entries) = std::fs::read_dir(&path) {
                 pending.extend(entries.map(|entry| entry.unwrap().path()));
