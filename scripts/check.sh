@@ -7,6 +7,7 @@
 #     scripts/check.sh long --list          prints those parts; `long compile PART` runs one of them
 #     scripts/check.sh compile test ...     only these parts: format build compile test external documents clients chaos chart
 #     scripts/check.sh macos                type-checks the code for macOS; a part of `long`, but not of `all`
+#     scripts/check.sh msrv                 builds with the oldest supported Rust; also only a part of `long`
 #
 # A wrong format or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
 # code is 1 if any did. The run ends with a table of its steps.
@@ -26,7 +27,7 @@ default_parts=(format compile test documents)
 if [ "${1:-}" = long ] || [ "${1:-}" = all ]; then
     [ "$1" = all ] || long=yes
     parts=("${@:2}")
-    default_parts=(format compile test external documents clients chaos chart ${long:+macos})
+    default_parts=(format compile test external documents clients chaos chart ${long:+macos msrv})
 fi
 if [ "${parts[*]}" = --list ]; then
     printf '%s\n' "${default_parts[@]}"
@@ -35,8 +36,8 @@ fi
 [ ${#parts[@]} -gt 0 ] || parts=("${default_parts[@]}")
 for part in "${parts[@]}"; do
     case $part in
-    format | build | compile | test | external | documents | chaos | clients | chart | macos) ;;
-    *) echo "check: unknown part '$part'; the parts are format build compile test external documents clients chaos chart macos" >&2; exit 2 ;;
+    format | build | compile | test | external | documents | chaos | clients | chart | macos | msrv) ;;
+    *) echo "check: unknown part '$part'; the parts are format build compile test external documents clients chaos chart macos msrv" >&2; exit 2 ;;
     esac
 done
 target="${CARGO_TARGET_DIR:-target}"
@@ -405,6 +406,11 @@ chart() {
 macos() {
     await_all
     step scripts/check-macos.sh
+}
+
+msrv() {
+    await_all
+    step scripts/check-msrv.sh
 }
 
 compiled=
