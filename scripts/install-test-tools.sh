@@ -4,7 +4,7 @@
 set -eu
 apt-get update --quiet
 apt-get install --yes --quiet --no-install-recommends e2fsprogs xfsprogs util-linux procps perl-base \
-    strace libfaketime iproute2 nftables age mawk openssl groff-base
+    strace libfaketime iproute2 nftables age mawk openssl groff-base python3-pip
 # The browser is large, and named differently elsewhere: without it one test fails.
 apt-get install --yes --quiet --no-install-recommends chromium || echo "no chromium: the report is not looked at"
 # Only this program of the package: installed whole, Prometheus would start as a service.
