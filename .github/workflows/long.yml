@@ -17,7 +17,7 @@ jobs:
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       # Every job starts with the parts `format` and `compile`.
       - id: list
         shell: bash
@@ -37,24 +37,24 @@ jobs:
       image: rust:1.95.0-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The tests of upgrades build released versions from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: ~/.cache/roost/released
           key: released-${{ matrix.part }}-${{ hashFiles('tests/released/versions.txt') }}
           restore-keys: released-${{ matrix.part }}-
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run long ${{ matrix.part }}
         # This leaves time to upload the files below.
         timeout-minutes: 345
         env:
           ROOST_SEED: ${{ inputs.seed }}
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: long-${{ matrix.part }}
           path: |

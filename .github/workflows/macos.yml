@@ -13,7 +13,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: cargo test --locked --workspace --no-run
       - run: cargo test --locked --workspace --lib -- platform tree
       - name: Start a cluster, and write and read a znode

@@ -16,7 +16,7 @@ jobs:
   preconditions:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: The tag names the version of the source, which the changelog lists as released
         if: github.event_name == 'push'
         run: |
@@ -48,12 +48,12 @@ jobs:
     # The packages need the C library of this system or a newer one.
     container: rust:1.95.0-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       # The packages take their timestamps from the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: scripts/package/update-notices.sh --check
       - run: scripts/package.sh deb tar
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: binaries-${{ matrix.runner }}
           path: target/packages/roost*
@@ -66,9 +66,9 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: scripts/package.sh image
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.runner }}
           path: target/packages/roost*
@@ -79,9 +79,9 @@ jobs:
     needs: preconditions
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: scripts/package.sh crate sdk wheel npm chart
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: sources
           path: target/packages/roost*
@@ -91,8 +91,8 @@ jobs:
     needs: [binaries, image, sources]
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           path: target/packages
           merge-multiple: true
@@ -109,8 +109,8 @@ jobs:
         destination: [sdk, wheel, npm, image chart]
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           path: target/packages
           merge-multiple: true
@@ -129,8 +129,8 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           path: target/packages
           merge-multiple: true

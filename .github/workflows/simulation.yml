@@ -15,10 +15,10 @@ jobs:
       # Many invariants are checked by debug assertions.
       CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS: "true"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: scripts/simulate.sh 60 --release
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: timelines
           path: target/tmp/simulation-*.log

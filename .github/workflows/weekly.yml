@@ -17,7 +17,7 @@ jobs:
       mutants: ${{ steps.list.outputs.mutants }}
       fuzzers: ${{ steps.list.outputs.fuzzers }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       # Each mutant is compiled separately, and a job may take at most six hours, so a job gets only five.
       - id: list
         shell: bash
@@ -39,7 +39,7 @@ jobs:
       image: rust:1.95.0-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: scripts/install-test-tools.sh
       - run: scripts/mutants.sh ${{ matrix.names }}
@@ -53,10 +53,10 @@ jobs:
     runs-on: ubuntu-24.04
     container: rust:1.95.0-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: scripts/fuzz.sh 1800 ${{ matrix.target }}
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: fuzz-${{ matrix.target }}
           path: fuzz/artifacts
