@@ -15,17 +15,25 @@ jobs:
     # The toolchain is pinned, because a new version of Clippy can add warnings, which fail the gate.
     container:
       image: rust:1.95.0-bookworm
-      options: --privileged
+      # In a cgroup namespace of its own, the container could not give a test's group a memory limit.
+      # Without an init process, a killed orphan would remain as a zombie, and seem to be alive.
+      options: --privileged --cgroupns=host --init
+      volumes:
+        # The container's own /dev lacks the loop devices that are created after it has started.
+        - /dev:/dev
+        # The action `prepare` deletes these.
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
     steps:
       - uses: actions/checkout@v6
         with:
           # The tests of upgrades build released versions from the history.
           fetch-depth: 0
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/prepare
+      # The rest of ~/.cache/roost is too large to keep, and it depends on Debian packages that a new container lacks.
       - uses: actions/cache@v5
         with:
-          path: ~/.cache/roost
-          key: gate-${{ github.sha }}
-          restore-keys: gate-
+          path: ~/.cache/roost/released
+          key: released-gate-${{ hashFiles('tests/released/versions.txt') }}
       - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run

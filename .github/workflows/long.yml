@@ -35,13 +35,17 @@ jobs:
     # The same system as in the gate.
     container:
       image: rust:1.95.0-bookworm
-      options: --privileged
+      options: --privileged --cgroupns=host --init
+      volumes:
+        - /dev:/dev
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
     steps:
       - uses: actions/checkout@v6
         with:
           # The tests of upgrades build released versions from the history.
           fetch-depth: 0
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/prepare
       - uses: actions/cache@v5
         with:
           path: ~/.cache/roost/released

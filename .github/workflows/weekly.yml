@@ -34,13 +34,17 @@ jobs:
       matrix:
         names: ${{ fromJSON(needs.list.outputs.mutants) }}
     runs-on: ubuntu-24.04
-    # The tests that cut the power mount file systems.
+    # The same system as in the gate, because the tests that cut the power mount file systems.
     container:
       image: rust:1.95.0-bookworm
-      options: --privileged
+      options: --privileged --cgroupns=host --init
+      volumes:
+        - /dev:/dev
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
     steps:
       - uses: actions/checkout@v6
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/prepare
       - run: scripts/install-test-tools.sh
       - run: scripts/mutants.sh ${{ matrix.names }}
 
