@@ -23,13 +23,10 @@ jobs:
           version=$(scripts/package/version.sh)
           test "$GITHUB_REF_NAME" = "v$version"
           grep -Fx "## $version" CHANGELOG.md
-      - name: All variables and secrets are set
+      # A missing secret only fails its own upload, which can be repeated.
+      - name: The container registry is set, because the chart contains its name
         if: github.event_name == 'push'
-        env:
-          COMPLETE: >-
-            ${{ vars.ROOST_REGISTRY != '' && vars.REGISTRY_USER != '' && secrets.REGISTRY_PASSWORD != ''
-            && secrets.CARGO_REGISTRY_TOKEN != '' && secrets.PYPI_TOKEN != '' && secrets.NPM_TOKEN != '' }}
-        run: test "$COMPLETE" = true
+        run: test -n "$ROOST_REGISTRY"
 
   gate:
     needs: preconditions
@@ -106,7 +103,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        destination: [sdk, wheel, npm, image chart]
+        destination: [sdk, wheel, image, chart]
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v6
@@ -118,13 +115,34 @@ jobs:
         env:
           CARGO_REGISTRY_TOKEN: ${{ matrix.destination == 'sdk' && secrets.CARGO_REGISTRY_TOKEN || '' }}
           PYPI_TOKEN: ${{ matrix.destination == 'wheel' && secrets.PYPI_TOKEN || '' }}
-          NPM_TOKEN: ${{ matrix.destination == 'npm' && secrets.NPM_TOKEN || '' }}
-          REGISTRY_PASSWORD: ${{ matrix.destination == 'image chart' && secrets.REGISTRY_PASSWORD || '' }}
+          REGISTRY_PASSWORD: ${{ (matrix.destination == 'image' || matrix.destination == 'chart') && secrets.REGISTRY_PASSWORD || '' }}
           REGISTRY_USER: ${{ vars.REGISTRY_USER }}
 
-  # This comes last, because it notifies the users who watch the repository.
-  announce:
-    needs: publish
+  # npm needs no secret. It trusts this workflow, which proves its identity with an OpenID Connect token.
+  npm:
+    if: github.event_name == 'push'
+    needs: [gate, long, test]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      id-token: write
+    steps:
+      - uses: actions/checkout@v6
+      # Trusted publishing needs npm 11.5.1 or later, which the runner's own Node.js does not have.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24
+          package-manager-cache: false
+      - uses: actions/download-artifact@v8
+        with:
+          path: target/packages
+          merge-multiple: true
+      - run: scripts/package/publish.sh --upload target/packages npm
+
+  # The release with the binaries does not wait for any registry.
+  github:
+    if: github.event_name == 'push'
+    needs: [gate, long, test]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

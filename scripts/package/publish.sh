@@ -6,6 +6,7 @@
 #
 # The destinations are sdk, wheel, npm, image, chart and github. A dry run does everything up to
 # the upload, and prints the remaining commands. CONTRIBUTING.md lists the credentials for an upload.
+# Every upload can be repeated, whether it has failed, succeeded or stopped halfway.
 set -euo pipefail
 
 usage() {
@@ -61,16 +62,21 @@ publish_wheel() {
     "$scratch/twine/bin/pip" install --quiet --disable-pip-version-check --no-compile twine==6.2.0
 
     "$scratch/twine/bin/twine" check --strict "$wheel"
-    TWINE_PASSWORD=${PYPI_TOKEN:-} upload "$scratch/twine/bin/twine" upload --non-interactive --username __token__ "$wheel"
+    TWINE_PASSWORD=${PYPI_TOKEN:-} upload "$scratch/twine/bin/twine" upload --non-interactive --skip-existing \
+        --username __token__ "$wheel"
 }
 
+# npm finds its own credentials: the workflow's identity as a trusted publisher, or those of `npm login`.
 publish_npm() {
-    local url
-    url=$(npm config get registry)
+    if [ "$(npm view "roost-registry@$version" version 2>/dev/null)" = "$version" ]; then
+        echo "publish: roost-registry $version is already on npm"
+        return
+    fi
 
-    # npm expands the variable, so the token is not written to disk.
-    echo "${url#*:}:_authToken=\${NPM_TOKEN}" >"$scratch/.npmrc"
-    npm publish ${dry_run:+--dry-run} --loglevel=warn --prefix "$scratch" "$packages/roost-registry-$version.tgz"
+    npm publish ${dry_run:+--dry-run} "$packages/roost-registry-$version.tgz" || {
+        echo "publish: npm trusts the workflow only after a first upload by hand; see CONTRIBUTING.md" >&2
+        return 1
+    }
 }
 
 # Pushes the image of each architecture, and then a tag that covers all of them.
@@ -98,9 +104,17 @@ publish_chart() {
 
 publish_github() {
     (cd "$packages" && sha256sum roost* | tee SHA256SUMS)
+    local files=("$packages"/roost* "$packages/SHA256SUMS")
+
+    # An earlier attempt may have left a release or a draft, with only some of the files.
+    if [ -z "$dry_run" ] && gh release view "v$version" --json id &>/dev/null; then
+        gh release upload "v$version" --clobber "${files[@]}"
+        gh release edit "v$version" --draft=false
+        return
+    fi
 
     upload gh release create "v$version" --verify-tag --title "roost $version" \
-        --notes "See the [changelog](${ROOST_REPOSITORY:-}/blob/v$version/CHANGELOG.md)." "$packages"/roost* "$packages/SHA256SUMS"
+        --notes "See the [changelog](${ROOST_REPOSITORY:-}/blob/v$version/CHANGELOG.md)." "${files[@]}"
 }
 
 for destination in "${destinations[@]}"; do
