@@ -460,6 +460,28 @@ fn matches_docker_pattern(pattern: &str, path: &str) -> bool {
     })
 }
 
+/// Returns the files that the Dockerfile's build stage reads.
+fn inputs_of_the_image() -> Vec<String> {
+    let mut inputs = vec![".cargo", "Cargo.lock", "Cargo.toml", "LICENSE", "packaging", "src"];
+    inputs.extend(["scripts/package/notices.sh", "scripts/package/update-notices.sh"]);
+
+    // Cargo loads every member of the workspace, even if it does not compile it.
+    inputs.extend(["examples/grpc/Cargo.toml", "examples/grpc/grpc.rs", "examples/grpc/src"]);
+    inputs.extend(["jepsen-like/Cargo.toml", "jepsen-like/src"]);
+
+    // The build script lists the files that the binary embeds.
+    let script = read("src/protocols/build.rs");
+    let (_, rest) = script.split_once("const SOURCES").expect("build.rs has a list of assets");
+    let (assets, _) = rest.split_once("];").unwrap();
+    inputs.extend(assets.split('"').skip(1).step_by(2));
+
+    let expand = |path: &str| {
+        assert!(root().join(path).exists(), "{path} does not exist");
+        if root().join(path).is_dir() { files(path, "") } else { vec![path.to_owned()] }
+    };
+    inputs.into_iter().flat_map(expand).collect()
+}
+
 #[test]
 fn the_context_of_the_image_has_the_source_and_the_manual_but_no_secrets() {
     let text = read("packaging/container/Dockerfile.dockerignore");
@@ -472,8 +494,7 @@ fn the_context_of_the_image_has_the_source_and_the_manual_but_no_secrets() {
         rules.iter().rfind(matches).is_some_and(|rule| !rule.starts_with('!'))
     };
 
-    let needed = ["src", "docs", "config", "packaging"].into_iter().flat_map(|dir| files(dir, ""));
-    let missing = Vec::from_iter(needed.filter(|path| is_ignored(path)));
+    let missing = Vec::from_iter(inputs_of_the_image().into_iter().filter(|path| is_ignored(path)));
     assert!(missing.is_empty(), "the image would be built without {missing:?}");
 
     for secret in ["cluster/env", "other/login", "other/roost-1/node.key"] {
