@@ -165,7 +165,11 @@ fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
             continue;
         };
 
-        if explaining_catch_up(cluster, member).is_some() {
+        // A transfer only excuses a member's silence if it gets somewhere. A link that loses large
+        // packets also keeps a member behind while its heartbeats work.
+        let is_silent = matches!(member.answer, FactsResponse::Nothing(_));
+        let is_excused = |progress: &CatchUp| !is_silent || progress.is_gaining != Some(false);
+        if explaining_catch_up(cluster, member).is_some_and(is_excused) {
             continue;
         }
 

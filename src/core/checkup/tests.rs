@@ -290,6 +290,24 @@ fn a_member_that_is_catching_up_is_named_as_the_cause() {
 }
 
 #[test]
+fn a_silent_voter_that_is_not_gaining_is_critical() {
+    let mut progress = CatchUp::new(3, Some(5 << 20));
+    (progress.duration_ms, progress.is_gaining) = (9_000, Some(false));
+
+    let state = crate::api::DigestAnswer { zxid: 1, digest: String::new(), applied: None, node: 1 };
+    let status = NodeStatus { catching_up: vec![progress], ..NodeStatus::new(state, 0) };
+    let mut members = three_members();
+    members[0] = member(1, Facts { status: Some(status), ..facts(&[]) });
+    members[2].answer = FactsResponse::Nothing("the request timed out".to_owned());
+
+    let findings = run_checkup(&Tree::new(), members);
+    let down = single_finding(&findings, "node_down");
+    assert_eq!(down.urgency, Urgency::Critical);
+    assert_eq!(down.nodes, [3]);
+    assert_eq!(single_finding(&findings, "catching_up").nodes, [3]);
+}
+
+#[test]
 fn members_are_compared_with_each_other() {
     let mut members = three_members();
     let set = |value: &str| [("sessions.tick_ms".to_owned(), value.to_owned())].into();
