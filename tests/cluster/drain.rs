@@ -165,6 +165,26 @@ async fn a_drain_waits_for_the_consumers_of_a_removed_node_only_if_it_has_just_d
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_consumers_of_a_silent_node_get_time_to_notice_that() {
+    let cluster = Cluster::start(4, Setup { seed: 96, ..Setup::default() }).await;
+    register_provider(&cluster).await;
+    let others = cluster.others(cluster.leader().await);
+    let (node, silent) = (cluster.node(others[0]), others[1]);
+    until("the node is current", || (!node.watching().is_stale()).then_some(())).await;
+
+    // This sleeps in simulated time.
+    for other in cluster.others(silent) {
+        cluster.delay(silent, other, Duration::from_secs(36_000));
+    }
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    node.cluster().remove(silent).await.unwrap();
+
+    let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
+    let (_, unconnected) = node.instances().drain_consumers(&draining).await;
+    assert!(unconnected.reconnecting.contains_key(&silent), "{unconnected:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn drains_that_ask_together_each_get_their_own_progress() {
     let cluster = Cluster::start(3, Setup { seed: 93, ..Setup::default() }).await;
     register_provider(&cluster).await;

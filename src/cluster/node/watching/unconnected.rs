@@ -2,8 +2,8 @@
 //!
 //! After a restart or an outage, a node does not know which of its subscribers will come back, so a
 //! drain gives them time to do so. The subscribers of a node that has been removed get the same
-//! time to move to a member, counted from when that node last responded. Other consumers only poll.
-//! A drain cannot wait for those, but it can tell the operator that they exist.
+//! time to move to a member, counted from when they must have noticed its absence. Other consumers
+//! only poll. A drain cannot wait for those, but it can tell the operator that they exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,6 +19,9 @@ use crate::peer::CallKind;
 
 /// How long subscribers get to reconnect, in ms. roost's own clients back off for up to 10 s.
 const RECONNECT_MS: u64 = 11_000;
+/// How long subscribers may stay with a node that has gone silent, in ms. A ZooKeeper client waits
+/// for two thirds of its session timeout, which is 60 s by default in Curator.
+const SILENCE_NOTICED_MS: u64 = 40_000;
 /// How long a poll is remembered, in ms. This is twice the default interval of Eureka clients.
 const POLL_MEMORY_MS: u64 = 60_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,8 +77,8 @@ impl UnconnectedConsumers {
 /// The nodes that have left the cluster so recently that their subscribers may not have moved yet.
 #[derive(Default)]
 pub(crate) struct RemovedMembers {
-    /// The members at the last update, and when each was last known to be alive. That is the time
-    /// of its first update if it has never responded.
+    /// The members at the last update, and by when the subscribers of each will have noticed its
+    /// absence if it does not respond again.
     members: BTreeMap<NodeId, u64>,
     /// When the subscribers of each removed node have had enough time.
     moved_at_ms: BTreeMap<NodeId, u64>,
@@ -86,19 +89,23 @@ impl RemovedMembers {
         &mut self,
         members: &BTreeSet<NodeId>,
         is_alive: impl Fn(NodeId) -> bool,
+        has_exited: impl Fn(NodeId) -> bool,
         now_ms: u64,
     ) {
         self.moved_at_ms.retain(|_, at_ms| now_ms < *at_ms);
 
-        // The subscribers of a dead node began to move when it died.
+        // The subscribers of a dead node began to move when they noticed that.
+        let moved_at_ms = |noticed_ms: u64| noticed_ms.min(now_ms) + RECONNECT_MS;
         let removed = self.members.iter().filter(|(id, _)| !members.contains(id));
-        self.moved_at_ms.extend(removed.map(|(id, alive_ms)| (*id, alive_ms + RECONNECT_MS)));
+        self.moved_at_ms.extend(removed.map(|(id, noticed_ms)| (*id, moved_at_ms(*noticed_ms))));
         self.members.retain(|id, _| members.contains(id));
 
         for id in members {
-            let alive_ms = self.members.entry(*id).or_insert(now_ms);
+            let noticed_ms = self.members.entry(*id).or_insert(now_ms + SILENCE_NOTICED_MS);
             if is_alive(*id) {
-                *alive_ms = now_ms;
+                *noticed_ms = now_ms + SILENCE_NOTICED_MS;
+            } else if has_exited(*id) {
+                *noticed_ms = now_ms.min(*noticed_ms);
             }
         }
     }
@@ -179,8 +186,15 @@ impl NodeWatching<'_> {
         let reached = self.node.inner.peers.router.round_trips_ms();
         let is_alive = |id| id == self.node.id() || reached.contains_key(&id);
 
+        // A process that exits closes its connections. One that hangs does not, and neither does a
+        // machine that vanishes.
+        let broken = self.node.cluster().broken_links();
+        let has_exited =
+            |id: NodeId| broken.iter().any(|link| link.to == id && link.reason.contains("refused"));
+
         let mut removed = self.node.inner.removed_members.lock();
-        removed.update(&self.node.consensus().member_ids(), is_alive, self.node.now_ms());
+        let members = self.node.consensus().member_ids();
+        removed.update(&members, is_alive, has_exited, self.node.now_ms());
     }
 
     /// Returns the removed nodes whose subscribers may not have reached a member yet. Call this
