@@ -291,16 +291,21 @@ impl<S: Sync> FromRequestParts<S> for Accept {
     }
 }
 
+const LAST_EVENT_ID_PREFIX: &str = "lastEventId=";
+
+/// Returns the query parameter `lastEventId`, until [`move_last_event_id`] has removed it.
+pub(crate) fn last_event_id_parameter(uri: &Uri) -> Option<&str> {
+    uri.query()?.split('&').find_map(|pair| pair.strip_prefix(LAST_EVENT_ID_PREFIX))
+}
+
 /// Turns the query parameter `lastEventId` of a read into the `Last-Event-ID` header. The polyfills
 /// of `EventSource` resume in that way, and give up if the parameter is rejected.
 pub(super) fn move_last_event_id(request: &mut Request) {
-    const PREFIX: &str = "lastEventId=";
-
-    let pairs = request.uri().query().unwrap_or_default().split('&');
-    let id = pairs.clone().find_map(|pair| HeaderValue::from_str(pair.strip_prefix(PREFIX)?).ok());
+    let id = last_event_id_parameter(request.uri()).and_then(|id| HeaderValue::from_str(id).ok());
     let Some(id) = id.filter(|_| request.method().is_safe()) else { return };
 
-    let others: Vec<&str> = pairs.filter(|pair| !pair.starts_with(PREFIX)).collect();
+    let pairs = request.uri().query().unwrap_or_default().split('&');
+    let others: Vec<&str> = pairs.filter(|pair| !pair.starts_with(LAST_EVENT_ID_PREFIX)).collect();
     let target = format!("{}?{}", request.uri().path(), others.join("&"));
     *request.uri_mut() = Uri::try_from(target).expect("a part of a valid query is valid");
     request.headers_mut().entry(LAST_EVENT_ID).or_insert(id);

@@ -41,6 +41,20 @@ async fn a_browser_resumes_with_a_bookmark_while_its_page_sees_zxids() {
     assert_eq!(resumed.expect("change").await, after);
 }
 
+#[tokio::test]
+async fn a_position_in_the_url_counts_like_one_in_the_header() {
+    let api = TestApi::new().await;
+    let zxid = create(&api, "a").await;
+    let mut first = RawEvents::open(&api, WATCH, &EVENT_SOURCE, "").await;
+    first.expect("snapshot").await;
+    let bookmark = first.expect("bookmark").await;
+
+    let request = format!("{WATCH}&lastEventId={bookmark}");
+    let mut resumed = RawEvents::open(&api, &request, &EVENT_SOURCE, "").await;
+    assert_eq!(resumed.expect("current").await, zxid);
+    assert_eq!(resumed.expect("bookmark").await, bookmark);
+}
+
 /// Lets the leader raise the feature level to `level`, and waits until it has done so.
 async fn raise_level(node: &Node, level: FeatureLevel) {
     FEATURE_LEVEL_LIMIT.set(level);

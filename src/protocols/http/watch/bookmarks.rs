@@ -17,7 +17,7 @@ use roost_core::types::Feature;
 use super::event_ids::append_id;
 use super::events::{EVENT_STREAM, append_fmt, is_standard_event_source};
 use super::position::{Bookmark, ClusterTag, NO_POSITION, Position};
-use crate::http::request::extract::LAST_EVENT_ID;
+use crate::http::request::extract::{LAST_EVENT_ID, last_event_id_parameter};
 
 /// Marks a response whose stream resumes with changes instead of a whole state. No other stream
 /// needs bookmarks.
@@ -54,6 +54,7 @@ impl BookmarkWriter {
         }
 
         let id = request.headers().get(LAST_EVENT_ID).and_then(|id| id.to_str().ok());
+        let id = id.or_else(|| last_event_id_parameter(request.uri()));
         let position = id.and_then(Position::parse);
         Some(Box::new(BookmarkWriter { position, ..BookmarkWriter::default() }))
     }
