@@ -402,7 +402,8 @@ impl<E> Stream<E> {
         }
 
         // The next connection would probably end in the same way, so the caller has to know.
-        let unfinished_for = connection.unfinished_since.map(|since| now - since);
+        let unfinished_for =
+            connection.unfinished_since.map(|since| connection.last_received - since);
         if let Some(duration) = unfinished_for.filter(|duration| *duration >= SLOW_SNAPSHOT) {
             return Err(slow_snapshot_error(duration));
         }
@@ -453,6 +454,11 @@ impl Connection {
         };
         let chunk = chunk.map_err(stream_ended)?;
         let chunk = chunk.ok_or_else(|| stream_ended("closed by the node".to_owned()))?;
+
+        // A pause of the caller, or of its whole process, says nothing about the link.
+        if self.last_received.elapsed() > SILENCE_TIMEOUT {
+            self.unfinished_since = None;
+        }
 
         self.has_received_data = true;
         self.last_received = Instant::now();
@@ -611,10 +617,13 @@ mod tests {
             };
             let (_socket, connected) = tokio::join!(respond, stream.connect());
             connected.unwrap();
-            stream.connection.as_mut().unwrap().receive().await.unwrap();
+            let connection = stream.connection.as_mut().unwrap();
+            connection.receive().await.unwrap();
+            connection.last_received += Duration::from_secs(duration_s);
 
+            // The time after the last data does not count, because the caller may have paused.
             tokio::time::pause();
-            tokio::time::advance(Duration::from_secs(duration_s)).await;
+            tokio::time::advance(Duration::from_secs(120)).await;
             let outcome = stream.handle_disconnect(Error::Unreachable("it has ended".to_owned()));
             tokio::time::resume();
             assert_eq!(outcome.is_err_and(|error| is_slow_snapshot(&error)), is_error, "{sent:?}");
