@@ -2,10 +2,16 @@
 
 import { now } from "./calls.js";
 
-/** Takes a stream in pieces of any size, and searches each piece only once. */
+/**
+ * Takes a stream in pieces of any size, and searches each piece only once.
+ *
+ * An event ends with its blank line. Its ID follows its data if a proxy has changed the request's headers.
+ */
 export class EventParser {
   #line = "";
   #name = "message";
+  /** @type {string | undefined} */
+  #data;
   /** @type {number | undefined} The zxid up to which the stream is complete after the event, if it says so. */
   #position;
   /** The snapshots of several services form a group, of which only the last one has a position. */
@@ -41,7 +47,11 @@ export class EventParser {
       } else if (line.startsWith("event:")) {
         this.#name = value;
       } else if (line.startsWith("data:")) {
-        yield { name: this.#name, data: JSON.parse(value), position: this.#position };
+        this.#data = value;
+      } else if (line.trim() === "" && this.#data !== undefined) {
+        const data = JSON.parse(this.#data);
+        this.#data = undefined;
+        yield { name: this.#name, data, position: this.#position };
         this.#isWithinGroup = this.#name === "snapshot" && this.#position === undefined;
         if (!this.#isWithinGroup) this.#beganAt = now();
         this.#name = "message";

@@ -251,6 +251,18 @@ class Subscriptions(ProgramTest):
         process = self.spawn("node", "--input-type=module", "-e", source, stdout=subprocess.PIPE)
         self.assertEqual((process.wait(2 * PATIENCE_S), process.stdout.read()), (0, "20000000\n"))
 
+    def test_an_id_belongs_to_its_event_whether_it_precedes_or_follows_the_data(self) -> None:
+        text = "id: 1\ndata: 0\n\n:\n\ndata: 0\nid: 2\n\ndata: 0\n\ndata: 0\nid: 3\n"
+        events = roost._events.EventParser().feed(text.encode())
+        self.assertEqual([event.position for event in events], [1, 2, None])
+
+        source = """
+            import { EventParser } from "./node_modules/roost-registry/events.js";
+            console.log(JSON.stringify([...new EventParser().feed(process.argv[1])].map(event => event.position)));
+        """
+        process = self.spawn("node", "--input-type=module", "-e", source, text, stdout=subprocess.PIPE)
+        self.assertEqual((process.wait(PATIENCE_S), process.stdout.read()), (0, "[1,2,null]\n"))
+
 
 def send_event(request, name, data, headers=""):
     text = f"id: 7\nevent: {name}\ndata: {json.dumps(data)}\n\n"

@@ -17,11 +17,15 @@ class Event(NamedTuple):
 
 
 class EventParser:
-    """Takes a stream in pieces of any size, and looks at each byte only once."""
+    """Takes a stream in pieces of any size, and looks at each byte only once.
+
+    An event ends with its blank line. Its ID follows its data if a proxy has changed the request's headers.
+    """
 
     def __init__(self) -> None:
         self._line: list[bytes] = []
         self._name = "message"
+        self._data: str | None = None
         self._position: int | None = None
         # The snapshots of several services form a group, of which only the last one has a position.
         self._is_within_group = False
@@ -50,7 +54,10 @@ class EventParser:
             elif field == "event":
                 self._name = value
             elif field == "data":
-                yield Event(self._name, json.loads(value), self._position)
+                self._data = value
+            elif not field and not value and self._data is not None:
+                data, self._data = json.loads(self._data), None
+                yield Event(self._name, data, self._position)
                 self._is_within_group = self._name == "snapshot" and self._position is None
                 if not self._is_within_group:
                     self._began_at = now()

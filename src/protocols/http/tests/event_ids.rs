@@ -95,16 +95,18 @@ async fn every_stream_sends_the_id_after_the_data() {
 #[tokio::test]
 async fn only_the_released_libraries_get_the_id_first() {
     let api = TestApi::new().await;
-    let cases: [(&[(&str, &str)], &str); 7] = [
+    let cases: [(&[(&str, &str)], &str); 9] = [
         // The libraries before version 0.8.0, later ones, and those under Bun.
         (&[ACCEPT], "data"),
         (&[ACCEPT, KEEP_ALIVE], "data"),
         (&[ACCEPT, KEEP_ALIVE, ("user-agent", "Bun/1.3")], "data"),
-        // The same behind Squid.
+        // The same behind Squid, and behind other proxies that add headers.
         (&[ACCEPT, KEEP_ALIVE, ("cache-control", "max-age=259200")], "data"),
+        (&[ACCEPT, KEEP_ALIVE, ("cache-control", "no-cache")], "data"),
+        (&[ACCEPT, KEEP_ALIVE, ("accept-language", "en")], "data"),
         // Version 2 of `eventsource`, `fetch-event-source`, and any other library.
-        (&[ACCEPT, KEEP_ALIVE, ("cache-control", "no-cache")], "id"),
-        (&[ACCEPT, KEEP_ALIVE, ("accept-language", "*")], "id"),
+        (&[ACCEPT, ("cache-control", "no-cache")], "id"),
+        (&[ACCEPT, KEEP_ALIVE, ("user-agent", "node"), ("accept-language", "*")], "id"),
         (&[ACCEPT, ("user-agent", "okhttp")], "id"),
     ];
 

@@ -53,14 +53,20 @@ pub(super) fn append_id(out: &mut Vec<u8>, id: &dyn std::fmt::Display) {
 /// Returns whether a request may come from a released Python or JavaScript library, or from `roost
 /// bench`. For them, an event ends with its data, and a later ID belongs to the next event.
 ///
-/// They only use the IDs of `/v1/watch`. From version 0.8.0 on, they ask for keep-alives, and
-/// before that, they have no `User-Agent`. The libraries that need the ID last are never mistaken
-/// for them: they either bypass caches, or are built on `fetch`, which always names a language.
+/// They only use the IDs of `/v1/watch`. They have no `User-Agent` unless their runtime or a proxy
+/// adds one, and from version 0.8.0 on, they ask for keep-alives.
 pub(super) fn needs_id_first(request: &Parts) -> bool {
     let headers = &request.headers;
-    request.uri.path() == "/v1/watch"
-        && headers.get(ACCEPT).is_some_and(|accept| accept == "text/event-stream")
-        && (headers.contains_key(KEEP_ALIVE_MS) || !headers.contains_key(USER_AGENT))
-        && !bypasses_caches(headers)
-        && !headers.contains_key(ACCEPT_LANGUAGE)
+    let is_stream = headers.get(ACCEPT).is_some_and(|accept| accept == "text/event-stream");
+    if request.uri.path() != "/v1/watch" || !is_stream {
+        return false;
+    }
+
+    match (headers.contains_key(KEEP_ALIVE_MS), headers.contains_key(USER_AGENT)) {
+        (true, false) => true,
+        (false, true) => false,
+        // The libraries that need the ID last either bypass caches, or are built on `fetch`, which
+        // always names a language.
+        _ => !bypasses_caches(headers) && !headers.contains_key(ACCEPT_LANGUAGE),
+    }
 }
