@@ -31,6 +31,13 @@ fn drain_call(path: impl Into<String>, drain: &Drain) -> Call {
     Call { wait: requested_wait(drain), ..Call::write(Method::POST, path) }
 }
 
+/// Builds the call that reads a list. It spells out the default consistency, because a proxy may
+/// otherwise answer from its cache.
+fn list_call(path: String, options: ReadOptions) -> Call {
+    let is_linearizable = options == ReadOptions::Linearizable;
+    options.apply(Call::read(path)).param("consistency", is_linearizable.then_some("linearizable"))
+}
+
 /// Adds what only the start of a drain could report to its `latest` progress. A ZooKeeper consumer,
 /// for example, is recognized by its watch, which is gone once the drain has triggered it.
 fn merge_reports(started: DrainReport, mut latest: DrainReport) -> DrainReport {
@@ -62,9 +69,9 @@ impl Client {
 
     /// Returns all services with their provider and consumer counts, following pagination.
     pub async fn services(&self) -> Result<Services, Error> {
-        let mut all: Services = self.send(&self.read(self.services_url())).await?;
+        let mut all: Services = self.send(&list_call(self.services_url(), self.reads())).await?;
         while let Some(after) = all.next.take() {
-            let call = self.read(self.services_url()).param("after", Some(after));
+            let call = list_call(self.services_url(), self.reads()).param("after", Some(after));
             let page: Services = self.send(&call).await?;
             all.services.extend(page.services);
             (all.next, all.zxid) = (page.next, page.zxid);
@@ -81,13 +88,13 @@ impl Client {
     /// Returns the instances of a service that the linked `site` exports, from the local copy.
     /// Fails with `no_node` if there is no such site or service.
     pub async fn service_in_site(&self, name: &str, site: &str) -> Result<Service, Error> {
-        self.send(&self.read(self.service_url(name)).param("site", Some(site))).await
+        self.send(&list_call(self.service_url(name), self.reads()).param("site", Some(site))).await
     }
 
     /// Returns a service, read with the consistency in `options`. Fails with `no_node` if it does
     /// not exist.
     pub async fn service_with(&self, name: &str, options: ReadOptions) -> Result<Service, Error> {
-        self.send(&options.apply(Call::read(self.service_url(name)))).await
+        self.send(&list_call(self.service_url(name), options)).await
     }
 
     /// Returns the revision and checksum of each service, which show whether its instance list has

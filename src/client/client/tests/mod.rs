@@ -127,6 +127,25 @@ async fn write_rejected_with_503_is_retried_with_the_same_idempotency_key() {
 }
 
 #[tokio::test]
+async fn a_linearizable_read_of_a_list_says_so_for_caching_proxies() {
+    let server = Server::start(&[(200, "{}"), (200, "{}"), (200, "{}")]).await;
+    let client = client(&[&server.endpoint]);
+
+    // Only the requests matter here.
+    let _ = client.services().await;
+    let _ = client.service("web").await;
+    let _ = client.service_with("web", ReadOptions::Stale).await;
+    assert_eq!(
+        server.lines(),
+        [
+            "GET /v1/services?consistency=linearizable",
+            "GET /v1/services/web?consistency=linearizable",
+            "GET /v1/services/web?consistency=stale",
+        ]
+    );
+}
+
+#[tokio::test]
 async fn fails_over_from_a_dead_endpoint_and_sticks_to_the_next() {
     let body = format!(r#"{{"path":"/a","data":"x","stat":{STAT},"zxid":7}}"#);
     let server = Server::start(&[(200, &body), (200, &body)]).await;
