@@ -2,6 +2,7 @@
 a node hangs."""
 
 import asyncio
+import contextlib
 import json
 import os
 import socket
@@ -21,7 +22,7 @@ from v2.nacos import (
 
 from dev_cluster import DevCluster
 from eureka import HERE, SERVERS, WORK, Script, ask, providers
-from suite import kill, leader, main, start, wait_for
+from suite import HTTP_ADDRESSES, kill, leader, main, start, wait_for
 
 ADDRESSES = os.environ["ROOST_NACOS"].split(",")
 
@@ -144,6 +145,36 @@ class PersistentInstances(unittest.IsolatedAsyncioTestCase):
         await asyncio.to_thread(wait_for, lambda: health == [True], "a healthy instance")
         server.close()
         await asyncio.to_thread(wait_for, lambda: health == [False], "an unhealthy instance")
+
+    def test_a_persistent_instance_that_dies_with_the_leader_is_unhealthy(self) -> None:
+        def set_mode(mode: str) -> None:
+            subprocess.run(["roost", "mode", mode, "--reason", "test"], stdin=subprocess.DEVNULL, capture_output=True, check=True)
+
+        # In protective mode, a liveness probe would hide the instance first.
+        self.addCleanup(set_mode, json.loads(ask(HTTP_ADDRESSES[0], "/v1/mode")[1])["mode"])
+        set_mode("strict")
+
+        server = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        port = server.getsockname()[1]
+        instance = f"/nacos/v1/ns/instance?serviceName=cache&ip=127.0.0.1&port={port}&ephemeral=false"
+        wait_for(lambda: ask(ADDRESSES[0], instance, "POST") == (200, "ok"), "a registration")
+        self.addCleanup(ask, ADDRESSES[0], instance, "DELETE")
+
+        # Only the leader keeps connecting, every 5 s. A long pause shows that the followers are done.
+        server.settimeout(4)
+        with contextlib.suppress(TimeoutError):
+            while True:
+                server.accept()[0].close()
+
+        self.addCleanup(start, *SERVERS)
+        kill(leader())
+        server.close()
+
+        def is_unhealthy(address: str) -> bool:
+            status, text = ask(address, "/nacos/v1/ns/instance/list?serviceName=cache") or (0, "")
+            return status == 200 and [host["healthy"] for host in json.loads(text)["hosts"]] == [False]
+
+        wait_for(lambda: any(map(is_unhealthy, ADDRESSES)), "an unhealthy instance")
 
 
 if __name__ == "__main__":

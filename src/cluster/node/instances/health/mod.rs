@@ -13,7 +13,8 @@
 //! Only the leader probes: it also decides on unresponsive sessions, the nodes then need not
 //! reconcile different results, and an occasional connection is cheap. The counts are not
 //! replicated, so a new leader starts from the recorded health. A leader without a quorum does not
-//! probe, because it may be the one that is partitioned.
+//! probe, because it may be the one that is partitioned. The other nodes only find out which ports
+//! accept their connections, so that a refusal means something to them once they lead.
 
 mod check_host;
 mod checks;
@@ -43,7 +44,7 @@ use roost_core::limits::{
     INSTANCES_SOUGHT_MAX, NEIGHBOURS_ASKED_MAX, PROVIDERS_PROBED_AT_ONCE_MAX,
 };
 use roost_core::policy::{self, Kind};
-use roost_core::registry::{Absence, HealthCheck};
+use roost_core::registry::{Absence, HealthCheck, PERSISTENT};
 use roost_core::tree::{Health, Tree};
 use roost_core::types::{Feature, Op, ZnodePath, Zxid, map_of, parse_address};
 use roost_net::clock::Clock;
@@ -97,8 +98,12 @@ struct HealthChecker {
 impl HealthChecker {
     fn new(prober: Option<Arc<dyn Prober>>) -> HealthChecker {
         let reach = prober.map(|prober| Arc::new(ProbeScope { prober, members: None }));
+        let mut schedule = ProbeSchedule::default();
+        schedule.restart(false);
+
         HealthChecker {
             reach,
+            schedule,
             needs_full_scan: true,
             is_complete: true,
             ..HealthChecker::default()
@@ -108,7 +113,7 @@ impl HealthChecker {
     /// Handles gaining or losing leadership. Probes and scans from an earlier term become invalid.
     fn on_leadership_change(&mut self, root: &Tree, term: Option<u64>, now: MonotonicTime) {
         self.term = term;
-        self.schedule = ProbeSchedule::default();
+        self.schedule.restart(term.is_some());
         self.scanned_zxid = None;
         self.next_scan_at = now;
         self.is_complete = true;
@@ -126,6 +131,12 @@ impl HealthChecker {
     /// Schedules probes for the instances that a scan selected, and marks those that are no longer
     /// selected as healthy.
     fn apply_selection(&mut self, node: &Node, selection: ProbeSelection, now: MonotonicTime) {
+        let asked = selection.wanted.len();
+        self.schedule.replace_all(selection.wanted, now);
+        if self.term.is_none() {
+            return;
+        }
+
         if !selection.dropped.is_empty() {
             // Scan again: there may be more of them, and the proposals may be rejected.
             self.scanned_zxid = None;
@@ -136,19 +147,15 @@ impl HealthChecker {
 
         if self.is_complete && !selection.is_complete {
             tracing::warn!(
-                asked = selection.wanted.len(),
+                asked,
                 "too many instances for continuous probes: the excess instances are treated \
                      as healthy. Select fewer instances in the probe policies"
             );
         } else if !self.is_complete && selection.is_complete {
-            tracing::info!(
-                asked = selection.wanted.len(),
-                "all selected instances are being probed again"
-            );
+            tracing::info!(asked, "all selected instances are being probed again");
         }
 
         self.is_complete = selection.is_complete;
-        self.schedule.replace_all(selection.wanted, now);
     }
 
     /// Updates `providers` with the providers that have registered or left since the last call. A
@@ -172,6 +179,8 @@ impl HealthChecker {
                 policy::parse_path(path.as_str()),
                 Some((Kind::Layout | Kind::Probe | Kind::Liveness, _))
             );
+            // Unlike the leader, a follower does not scan for port checks after every change.
+            self.needs_full_scan |= self.term.is_none() && path.name().ends_with(PERSISTENT);
             self.providers.update(path, provider_at(root, reach, path), now);
         }
         self.needs_full_scan |= changed.next().is_some();
@@ -378,19 +387,18 @@ fn combine_results(probed: Vec<Probed>, is_check: bool) -> Option<Outcome> {
     })))
 }
 
-/// Scans the tree on a blocking thread: for the instances to probe continuously if this node is the
-/// leader, and for all providers if `needs_full_scan` is set.
+/// Scans the tree on a blocking thread: for the instances to probe continuously, and for all
+/// providers if `needs_full_scan` is set.
 fn scan(
     root: Arc<Tree>,
     reach: Option<Arc<ProbeScope>>,
     clock: Clock,
-    is_leader: bool,
     needs_full_scan: bool,
 ) -> BoxFuture<'static, Option<ScanResult>> {
     let scanning = blocking::run(move || {
         let started_us = clock.now_micros();
         let bounds = (INSTANCES_SOUGHT_MAX, INSTANCES_PROBED_MAX);
-        let selection = is_leader.then(|| ProbeSelection::scan(&root, reach.as_deref(), bounds));
+        let selection = ProbeSelection::scan(&root, reach.as_deref(), bounds);
         let reach = reach.filter(|_| needs_full_scan);
         let providers = reach.map(|reach| map_of(providers::find_providers(&root, &reach)));
         let took_us = clock.now_micros().saturating_sub(started_us);
@@ -401,8 +409,8 @@ fn scan(
 
 /// The result of scanning the tree.
 struct ScanResult {
-    /// The instances to probe continuously, if this node is the leader.
-    selection: Option<ProbeSelection>,
+    /// The instances to probe continuously.
+    selection: ProbeSelection,
     /// All providers that may be probed, if this was a full scan.
     providers: Option<BTreeMap<ZnodePath, Provider>>,
     /// The tree that was scanned.
@@ -499,13 +507,8 @@ pub(crate) async fn run(node: Node) {
             // The flag is set again if another full scan becomes necessary while this one runs.
             let needs_full_scan = prober.is_some() && std::mem::take(&mut checker.needs_full_scan);
             if has_changed && term.is_some() || needs_full_scan {
-                scanning = Some(scan(
-                    root.clone(),
-                    checker.reach.clone(),
-                    clock.clone(),
-                    term.is_some(),
-                    needs_full_scan,
-                ));
+                scanning =
+                    Some(scan(root.clone(), checker.reach.clone(), clock.clone(), needs_full_scan));
             }
         }
         if checker.resolve_at <= now && resolving.is_none() && prober.is_some() {
@@ -579,9 +582,7 @@ pub(crate) async fn run(node: Node) {
                 let now = MonotonicTime::now(&clock);
                 let pause_ms = SCAN_PAUSE_FACTOR * took_us / 1_000;
                 checker.next_scan_at = now + pause_ms.max(SCAN_INTERVAL_MS_MIN);
-                if let Some(selection) = selection {
-                    checker.apply_selection(&node, selection, now);
-                }
+                checker.apply_selection(&node, selection, now);
                 if let Some(providers) = providers {
                     checker.providers.replace_all(providers, now);
                     // The next sync picks up whatever has changed since the scan.

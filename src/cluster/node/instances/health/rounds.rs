@@ -48,6 +48,11 @@ pub(super) struct ProbeSchedule {
     running: BTreeMap<u64, ProbeClient>,
     /// The checks that are due, but whose client has used up its share of the probes.
     deferred: BTreeMap<ProbeClient, BTreeSet<(MonotonicTime, Subject)>>,
+
+    /// Whether this node only runs port checks, each until it passes, and records no result.
+    is_follower: bool,
+    /// The port checks that are known to have passed, each with the czxid of its registration.
+    open_ports: HashMap<Subject, Zxid>,
 }
 
 /// For a Consul check, the address that has registered it, if that is known. `None` for the probes
@@ -70,8 +75,6 @@ struct ProbeState {
 
     /// The time between the first two probes, if it is not the interval.
     first_pause_ms: Option<u64>,
-    /// Whether the subject is known to have passed a probe.
-    has_passed: bool,
 }
 
 /// Returns whether `subject` is the check of a persistent Nacos instance's port.
@@ -80,13 +83,28 @@ fn is_port_check((path, check): &Subject) -> bool {
 }
 
 impl ProbeSchedule {
+    /// Empties the schedule after a leader change. The node remembers which ports it has found
+    /// open, so that as the leader it can tell which instances died together with the old one.
+    pub(crate) fn restart(&mut self, is_leader: bool) {
+        let open_ports = std::mem::take(&mut self.open_ports);
+        *self = ProbeSchedule { is_follower: !is_leader, open_ports, ..ProbeSchedule::default() };
+    }
+
     /// Replaces the set of subjects with `wanted`. The first probe of a new subject is offset
     /// within its interval by a hash of its name, so that the subjects are not all probed together.
     pub(crate) fn replace_all(
         &mut self,
-        wanted: BTreeMap<Subject, ProbeConfig>,
+        mut wanted: BTreeMap<Subject, ProbeConfig>,
         now: MonotonicTime,
     ) {
+        self.open_ports
+            .retain(|subject, czxid| wanted.get(subject).is_some_and(|new| new.czxid == *czxid));
+        if self.is_follower {
+            wanted.retain(|subject, _| {
+                is_port_check(subject) && !self.open_ports.contains_key(subject)
+            });
+        }
+
         let queue = &mut self.queue;
         queue.extend(std::mem::take(&mut self.deferred).into_values().flatten());
         self.subjects.retain(|subject, state| {
@@ -114,7 +132,6 @@ impl ProbeSchedule {
                     streak_is_success: false,
                     reported_at: MonotonicTime::ZERO,
                     first_pause_ms,
-                    has_passed: false,
                 };
                 self.subjects.insert(subject, state);
             }
@@ -178,15 +195,24 @@ impl ProbeSchedule {
 
         // An inconclusive probe neither extends nor ends the streak.
         let mut outcome = outcome?;
+        if self.is_follower {
+            if outcome.is_ok() {
+                self.queue.remove(&(state.due, subject.clone()));
+                self.open_ports.insert(subject, state.config.czxid);
+            }
+            return None;
+        }
         let previous = recorded(&subject, state.config.czxid);
 
         // As with liveness probes, a refusal shows a death only to a node that has connected
         // before. A new leader keeps the finding of its predecessor.
-        state.has_passed |= outcome.is_ok()
+        let was_open = outcome.is_ok()
             || matches!(&previous, Some(Err(message)) if message.ends_with(PORT_HAS_CLOSED));
+        if was_open && is_port_check(&subject) {
+            self.open_ports.insert(subject.clone(), state.config.czxid);
+        }
         if let Err(message) = &mut outcome
-            && state.has_passed
-            && is_port_check(&subject)
+            && self.open_ports.contains_key(&subject)
             && message.contains("Connection refused")
         {
             message.push_str(PORT_HAS_CLOSED);
@@ -354,6 +380,36 @@ mod tests {
         assert!(!probe(2_000, Some("refused"), "refused"));
         assert!(!probe(3_000, Some("refused"), "500"));
         assert!(probe(1_000 + MESSAGE_UPDATE_MS, Some("refused"), "500"));
+    }
+
+    #[test]
+    fn a_new_leader_trusts_a_refusal_only_from_a_port_that_it_has_found_open() {
+        let refused = "Connection refused";
+        let closed = format!("{refused}{PORT_HAS_CLOSED}");
+        let check = (path(&format!("/a{PERSISTENT}")), Some("tcp".to_owned()));
+        let rounds = ContinuousProbe { interval_ms: 1_000, rise: 1, fall: 1 };
+        let wanted = |czxid| {
+            let port = ProbeConfig { rounds, ..config(czxid) };
+            BTreeMap::from([(check.clone(), port), (instance("/b"), config(1))])
+        };
+
+        // In the last case, the instance has been registered anew.
+        for (is_open, czxid, expected) in
+            [(true, 7, closed.as_str()), (false, 7, refused), (true, 8, refused)]
+        {
+            let mut schedule = ProbeSchedule::default();
+            schedule.restart(false);
+            schedule.replace_all(wanted(7), monotonic(0));
+            assert!(round(&mut schedule, 0, Some(is_open), true).is_empty());
+            assert_eq!(schedule.queue.len(), usize::from(!is_open));
+
+            schedule.restart(true);
+            schedule.replace_all(wanted(czxid), monotonic(0));
+            let (subject, number, _) = schedule.start_due(monotonic(0)).unwrap();
+            let result = (subject, number, Some(Err(refused.to_owned())));
+            let recorded = schedule.on_result(result, |_, _| Some(Ok(None)), monotonic(0));
+            assert_eq!(recorded.unwrap().2, Err(expected.to_owned()));
+        }
     }
 
     #[test]
