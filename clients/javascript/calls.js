@@ -45,6 +45,7 @@ export const now = () => (process.platform === "linux" ? os.uptime() * 1_000 : p
  * @property {boolean} [isStream] See `Connection`.
  * @property {boolean} [statesAddresses] See `Connection`.
  * @property {boolean} [isFenced] Whether it is a write that the cluster only applies while a lock is held.
+ * @property {number} [patientUntil] Until when it can afford to wait for the name server as long as a new session does.
  * @property {boolean} [isBackground] Whether the process may exit during the call.
  * @property {Connection} [firstRoute] What the first attempt uses if there is no idle connection. It may still be busy.
  * @property {number} [dueAt] When the response is needed. Attempts become more frequent towards that time.
@@ -172,8 +173,9 @@ class Call {
     this.#awaitSilence(attempt);
     connection.onBusy = () => (attempt.busyAt = now());
 
-    const { write, onSent, dueAt = this.#deadline } = this.#options;
+    const { write, onSent, dueAt = this.#deadline, patientUntil = -Infinity } = this.#options;
     const timeLeft = () => dueAt - now();
+    const patienceLeft = () => (this.#request.choosesCluster ? Infinity : patientUntil - now());
     const beforeSending = () => {
       // If the event loop was blocked, the connection can be ready before the deadline's timer runs.
       if (now() >= this.#deadline) return this.#expire();
@@ -185,7 +187,7 @@ class Call {
     };
 
     const headers = { ...this.#options.headers, ...write?.headers(this.#registry.seenZxid) };
-    connection.exchange(this.#registry, { ...this.#request, headers, timeLeft, beforeSending }).then(
+    connection.exchange(this.#registry, { ...this.#request, headers, timeLeft, patienceLeft, beforeSending }).then(
       body => this.#open.includes(attempt) && this.#accept(attempt, undefined, body),
       error => this.#open.includes(attempt) && this.#fail(attempt, error),
     );

@@ -31,6 +31,7 @@ const BUSY_NOTICES = { "Keep-Alive": "roost-processing" };
  * @property {boolean} [isStream] Whether the caller reads the body of a successful response, and closes the connection.
  * @property {boolean} [statesAddresses] Whether to state both ends of the connection, which reveals a proxy to the node.
  * @property {() => number} [timeLeft] Returns in how many ms the response is needed.
+ * @property {() => number} [patienceLeft] Returns for how many more ms it can afford a long wait for the name server.
  * @property {boolean} [choosesCluster] Whether it opens a session or writes without one, and so waits for the name server.
  * @property {() => void} [beforeSending] Runs just before the first byte is sent.
  */
@@ -120,7 +121,7 @@ export class Connection {
   /** @type {Set<http.ClientRequest>} The requests in progress. Only a deregistration ever waits behind another one. */
   #requests = new Set();
   #hasUnansweredWrite = false;
-  /** @type {Pick<Request, "timeLeft" | "choosesCluster">} What a dialer has to know about the latest request. */
+  /** @type {Pick<Request, "timeLeft" | "patienceLeft" | "choosesCluster">} What a dialer has to know about the latest request. */
   #purpose = {};
 
   /**
@@ -187,8 +188,8 @@ export class Connection {
   }
 
   /** @type {(registry: Registry, request: Request) => Promise<http.IncomingMessage>} */
-  #send(registry, { method, url, body, headers, statesAddresses, timeLeft, choosesCluster, beforeSending }) {
-    this.#purpose = { timeLeft, choosesCluster };
+  #send(registry, { method, url, body, headers, statesAddresses, timeLeft, patienceLeft, choosesCluster, beforeSending }) {
+    this.#purpose = { timeLeft, patienceLeft, choosesCluster };
     return new Promise((resolve, reject) => {
       const { protocol, origin, pathname } = registry.urls.get(this.node.endpoint);
       const transport = protocol === "https:" ? https : http;

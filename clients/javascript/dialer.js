@@ -91,9 +91,9 @@ export class Dialer {
    * @param {import("./registry.js").Registry} registry
    * @param {Node} node If it has no address, all addresses of its name are tried.
    * @param {Node[]} avoided
-   * @param {Pick<import("./connection.js").Request, "timeLeft" | "choosesCluster">} request
+   * @param {Pick<import("./connection.js").Request, "timeLeft" | "patienceLeft">} request
    */
-  constructor({ urls, names }, { endpoint, address }, avoided, { timeLeft, choosesCluster }) {
+  constructor({ urls, names }, { endpoint, address }, avoided, { timeLeft, patienceLeft }) {
     this.#endpoint = endpoint;
     this.#url = urls.get(endpoint);
     this.#names = names;
@@ -103,8 +103,8 @@ export class Dialer {
     this.#old = names.oldAddresses(host);
     if (this.#old.length) {
       const age = names.lookupAge(host);
-      const { fraction, min, max } = choosesCluster ? LONG_SHARE : SHORT_SHARE;
-      const patience = Math.min(Math.max((age + (timeLeft?.() ?? 0)) * fraction, min), max);
+      const share = ({ fraction, min, max }) => Math.min(Math.max((age + (timeLeft?.() ?? 0)) * fraction, min), max);
+      const patience = Math.min(Math.max(age + (patienceLeft?.() ?? -Infinity), share(SHORT_SHARE)), share(LONG_SHARE));
       // If the event loop was blocked, the result may be waiting, and timers run before it is read.
       setTimeout(() => setImmediate(() => this.#stopWaitingForLookup()), Math.max(patience - age, 0)).unref();
     }

@@ -26,6 +26,8 @@ export class Registration extends Stream {
   /** Whether heartbeats are all that the registration needs, and whether the last response reported a drain. */
   isRegistered = false;
   isDrained = false;
+  /** When the timeout of `start` ends, if it has one. */
+  startDueAt = Infinity;
 
   constructor(path, fields, ttl, settings) {
     super(`${path}/live`, ttl / 2, settings);
@@ -48,6 +50,7 @@ export class Registration extends Stream {
       before.stop();
       before.registry.close();
     }
+    this.startDueAt = now() + (timeout ?? Infinity);
     this.launch();
     const isAnswered = await isSettledWithin(this.answered, timeout ?? PATIENCE_MS);
     if (this.ended) throw this.ended;
@@ -99,6 +102,20 @@ export class Registration extends Stream {
     this.isPatient = true;
     const reason = this.noAnswer().message.replace("timeout: ", "");
     log(`${this.name} may no longer be registered, but the client keeps trying: ${reason}`);
+  }
+
+  /**
+   * Returns until when a request may wait for the name server, which may name another cluster by now. Half of the time remains
+   * for the request itself, before `start` gives up or the session expires.
+   */
+  patientUntil() {
+    const left = (this.renewedAt ? this.renewedAt + 4 * this.heartbeatInterval : this.startDueAt) - now();
+    return left > 0 ? now() + left / 2 : Infinity;
+  }
+
+  /** Every request of the stream is a registration or a heartbeat. */
+  call(method, url, options) {
+    return super.call(method, url, { ...options, patientUntil: this.patientUntil() });
   }
 
   /**

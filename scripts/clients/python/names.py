@@ -324,8 +324,8 @@ class OldAddresses(NamesTest):
 class ReplacedCluster(NamesTest):
     """A name moves to another cluster while the old one keeps running. The name server is healthy, but far away."""
 
-    def move(self, label, address):
-        names.delay_s = 0.15
+    def move(self, label, address, delay_s=0.15):
+        names.delay_s = delay_s
         names.records[label] = [address]
 
     def test_a_new_lock_is_taken_in_the_new_cluster(self):
@@ -359,6 +359,39 @@ class ReplacedCluster(NamesTest):
 
         self.move("moving", STRANGER)
         self.check_each(programs, check)
+
+    def test_a_registration_waits_for_a_slow_name_server(self) -> None:
+        python_source = """
+            with roost.Client() as client:
+                client.get("/")
+            print("ready")
+            input()
+            provider = roost.register("NAME", port=9001).start(TIMEOUT)
+        """
+        javascript_source = """
+            const client = new roost.Client();
+            await client.get("/");
+            await client.close();
+            console.log("ready");
+            await new Promise(resolve => process.stdin.once("data", resolve));
+            await roost.register("NAME", { port: 9001, timeout: TIMEOUT })
+        """
+        for name, run, source, timeout, delay_s in (
+            ("hurried-python", python, python_source, "2", 0.4),
+            ("patient-python", python, python_source, "None", 2),
+            ("hurried-js", javascript, javascript_source, "2000", 0.4),
+            ("patient-js", javascript, javascript_source, "undefined", 2),
+        ):
+            self.move(name, "10.0.0.1", 0)
+            command = run(textwrap.dedent(source).replace("NAME", name).replace("TIMEOUT", timeout))
+            program = Process(*command, endpoint=f"{name}.test:{PORT}")
+            self.addCleanup(program.stop)
+            program.expect("ready")
+
+            self.move(name, STRANGER, delay_s)
+            program.send("")
+            program.expect("started")
+            self.assertTrue(stranger.ask("GET", f"/v1/services/{name}").get("providers"), name)
 
     def test_a_read_that_has_not_waited_for_the_name_server_leads_no_write_to_the_old_cluster(self) -> None:
         python_source = """

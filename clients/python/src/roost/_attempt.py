@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from . import _tls
-from ._dialer import LONG_SHARE, SHORT_SHARE, Dialer
+from ._dialer import Dialer
 from ._errors import ERROR_TYPES, KeyForgotten, RoostError
 from ._failures import Node
 from ._http import Connection, Response
@@ -36,6 +37,8 @@ class Request(NamedTuple):
     states_addresses: bool = False
     # Whether it is a write that the cluster only applies while a lock is held.
     is_fenced: bool = False
+    # Until when it can afford to wait for the name server as long as a request that `chooses_cluster`.
+    patient_until: float = -math.inf
 
     @property
     def chooses_cluster(self) -> bool:
@@ -166,8 +169,8 @@ class Attempt:
         return self.connection
 
     def _connect(self, avoided: Sequence[Node]) -> MixedSteps[Connection]:
-        share = LONG_SHARE if self._request.chooses_cluster else SHORT_SHARE
-        dialer = Dialer(self._registry, self.node, avoided, self._due_at, share)
+        patient_until = math.inf if self._request.chooses_cluster else self._request.patient_until
+        dialer = Dialer(self._registry, self.node, avoided, self._due_at, patient_until)
         while self.connection is None:
             connection = yield from dialer.connect()
             self.node = connection.node

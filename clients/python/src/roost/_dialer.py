@@ -39,7 +39,7 @@ SHORT_SHARE = LookupShare(1 / 10, 0.1, 0.3)
 class Dialer:
     """Connects to `node`. If that has no address, it tries all addresses of its name, and those in `avoided` last."""
 
-    def __init__(self, registry: Registry, node: Node, avoided: Sequence[Node], due_at: float, share: LookupShare) -> None:
+    def __init__(self, registry: Registry, node: Node, avoided: Sequence[Node], due_at: float, patient_until: float) -> None:
         endpoint = registry.endpoints[node.endpoint]
         self._endpoint = node.endpoint
         self._port = endpoint.port
@@ -50,7 +50,8 @@ class Dialer:
         self._old = list(name.last_addresses) if registry.names.cluster_id else []
         self._lookup = Lookup([node.address]) if node.address else name.look_up()
         started_at = self._lookup.started_at
-        self._slow_at = started_at + share.of(due_at - started_at)
+        short_s, long_s = SHORT_SHARE.of(due_at - started_at), LONG_SHARE.of(due_at - started_at)
+        self._slow_at = min(max(patient_until, started_at + short_s), started_at + long_s)
 
     def is_old(self, address: str) -> bool:
         return address not in self._lookup.addresses

@@ -6,6 +6,7 @@ import asyncio
 import atexit
 import contextlib
 import hashlib
+import math
 import multiprocessing.process
 import os
 import secrets
@@ -99,6 +100,8 @@ class Registration(Stream):
         # Whether heartbeats are all that the registration needs, and whether the last response reported a drain.
         self._is_registered = self._is_drained = False
         self._heartbeat_s = self._renewed_at = 0.0
+        # When the timeout of `start` ends, if it has one.
+        self._start_due_at = math.inf
         self._signals: list[int] = []
         if hasattr(self, "_holders"):
             self._holders.forget()
@@ -133,13 +136,19 @@ class Registration(Stream):
             self._is_late = True
             log.warning("%s may no longer be registered, but the client keeps trying: %s", self._name, self._no_answer())
 
+    def _patient_until(self) -> float:
+        """Returns until when a request may wait for the name server, which may name another cluster by now. Half of the time
+        remains for the request itself, before `start` gives up or the session expires."""
+        left_s = (self._renewed_at + 4 * self._heartbeat_s if self._renewed_at else self._start_due_at) - now()
+        return now() + left_s / 2 if left_s > 0 else math.inf
+
     def _register(self) -> None:
         """Registers, and ends the request. While it is open, the registry would keep the provider registered even if the
         program hangs, because the system keeps the connection."""
         self._is_registered = self._is_outdated = self._is_drained = False
         has_host = "host" in self._body
         request = Request("POST", self._path, self._fields(), self._headers, is_stream=True, states_addresses=not has_host)
-        self._registering = self._new_call(request, _stream.ANSWER_S)
+        self._registering = self._new_call(request._replace(patient_until=self._patient_until()), _stream.ANSWER_S)
         try:
             response = self._registering.run().body
             is_kept = response.headers.get("roost-heartbeats") == "client"
@@ -194,6 +203,7 @@ class Registration(Stream):
     def _renew(self) -> None:
         """Sends a heartbeat, and waits until the next one is due."""
         request = Request("PUT", f"/v1/sessions/{self._session}", None, {"Roost-Session": self._token})
+        request = request._replace(patient_until=self._patient_until())
         call = self._new_call(request, min(self._heartbeat_s, _stream.ANSWER_S))
         call.due_at = self._renewed_at + 4 * self._heartbeat_s
         call.on_unfinished = self._keep_for_deregistration
@@ -275,6 +285,7 @@ class Registration(Stream):
 
         If no registry answers, the program goes on after some seconds, and is registered as soon as one does. With a
         `timeout` in seconds, that is a `TimeoutError` instead. Error: `RoostError` if the registry refuses."""
+        self._start_due_at = math.inf if timeout is None else now() + timeout
         self._launch()
         try:
             is_answered = self._answered.wait(PATIENCE_S if timeout is None else timeout)
