@@ -69,7 +69,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode, Uri};
+use axum::http::header::CACHE_CONTROL;
+use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state, map_request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, put};
@@ -388,6 +389,9 @@ async fn limit_and_count(
     if is_for_store {
         *response.status_mut() = store::store_status(response.status());
         response.extensions_mut().insert(BusyStatus(StatusCode::INTERNAL_SERVER_ERROR));
+
+        // Keys can hold secrets, and a session's ID is enough to end it.
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
 
     server.requests.fetch_add(1, Ordering::Relaxed);

@@ -37,6 +37,18 @@ impl TestBed {
 }
 
 #[tokio::test]
+async fn a_cache_may_store_instances_but_no_keys_or_sessions() {
+    let bed = TestBed::new().await;
+    bed.set("db/password", "secret").await;
+
+    for uri in ["/v1/kv/db/password?raw", "/v1/kv?recurse", "//v1/kv/db/none", "/v1/session/list"] {
+        let response = bed.get(uri).await;
+        assert_eq!(response.headers["cache-control"], "no-store", "{uri}");
+    }
+    assert!(!bed.get("/v1/health/service/web").await.headers.contains_key("cache-control"));
+}
+
+#[tokio::test]
 async fn keys_are_read_in_every_form() {
     let bed = TestBed::new().await;
     assert_eq!(bed.call("GET /v1/kv?keys", "").await, (200, "[]".into()));
