@@ -269,6 +269,7 @@ impl Routes<'_> {
             without_query,
             stores_responses: has_writes && retries::stores_responses(&template(&methods)),
             create_only_methods: create_only::accepting_methods(&without_namespace),
+            checks_changes: create_only::checks_changes(&without_namespace),
             serves_lists: caching::serves_lists(&without_namespace),
         };
 

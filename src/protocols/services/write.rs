@@ -28,6 +28,8 @@ pub(crate) async fn submit(
     caller: Caller,
     op: Op,
 ) -> Result<(Reply, Zxid), ServiceError> {
+    caller.check_may_submit(&op)?;
+
     // Keep a copy for the error message. Cloning is cheap, because paths and data are shared.
     let requested = op.clone();
     let outcome = node.submit(caller.request(0, op)).await?;
@@ -194,7 +196,9 @@ pub(super) fn plan_attempt(
     plan: impl Fn(&Tree) -> Result<Op, ServiceError>,
 ) -> Result<Txn, ServiceError> {
     let tree = node.local();
-    Ok(caller.planned_at(&tree).request(attempt, plan(&tree)?))
+    let op = plan(&tree)?;
+    caller.check_may_submit(&op)?;
+    Ok(caller.planned_at(&tree).request(attempt, op))
 }
 
 /// Returns the result of an earlier copy of the request, if that has succeeded. This copy may have

@@ -80,6 +80,11 @@ pub(crate) async fn block_client(
         return answer::ok(tree.zxid(), &response);
     }
 
+    // Fail before the client is blocked, not after.
+    if body.close_sessions && !sessions.is_empty() {
+        caller.check_may_change()?;
+    }
+
     let record = json!({
         "client": response.client,
         "expires_at_ms": response.expires_at_ms,

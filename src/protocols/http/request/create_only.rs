@@ -10,6 +10,10 @@ use roost_core::types::Code;
 use super::route::RouteState;
 use crate::http::ServiceError;
 
+/// Marks a request whose [`Caller`](crate::services::Caller) may only create things.
+#[derive(Clone, Copy)]
+pub(super) struct CreateOnly;
+
 /// Returns the writes of a route that accept the header. `template` has no namespace.
 pub(crate) fn accepting_methods(template: &str) -> &'static [Method] {
     match template {
@@ -32,16 +36,46 @@ pub(crate) fn accepting_methods(template: &str) -> &'static [Method] {
         | "/v1/policies/test" | "/v1/preview" | "/v1/sessions" | "/v1/versions" | "/v1/watch" => {
             const { &[Method::POST] }
         }
+        "/v1/cluster/ids" | "/v1/cluster/learners" | "/v1/cluster/restore" => {
+            const { &[Method::POST] }
+        }
 
         // These change no data, and rejecting a heartbeat would cost the client its session.
-        "/v1/receipts" => const { &[Method::POST] },
+        "/commands/{name}" | "/v1/receipts" => const { &[Method::POST] },
         "/v1/sessions/{session}" => const { &[Method::PUT] },
         _ => &[],
     }
 }
 
-/// Fails if `request` is a write that would ignore its `If-None-Match: *`.
-pub(super) fn check(route: &RouteState, request: &Request) -> Result<(), ServiceError> {
+/// Returns whether a route's writes ask their caller before they change anything that exists. They
+/// succeed with the header if they turn out to create something, or to change nothing, as in a dry
+/// run. `template` has no namespace.
+pub(crate) fn checks_changes(template: &str) -> bool {
+    matches!(
+        template,
+        "/v1/access/blocks"
+            | "/v1/access/logins"
+            | "/v1/cluster/backup"
+            | "/v1/deregister"
+            | "/v1/drain"
+            | "/v1/drains"
+            | "/v1/incidents"
+            | "/v1/mirrors"
+            | "/v1/mode"
+            | "/v1/protection/confirm"
+            | "/v1/prune"
+            | "/v1/services/{name}/providers/{id}/drain"
+            | "/v1/sites/acceptances"
+            | "/v1/sites/evacuations/{site}"
+            | "/v1/sites/invitations"
+            | "/v1/sites/links"
+            | "/v1/undo"
+    )
+}
+
+/// Fails if `request` is a write that would ignore its `If-None-Match: *`, and marks it as
+/// [`CreateOnly`] if that is how its route evaluates the header.
+pub(super) fn check(route: &RouteState, request: &mut Request) -> Result<(), ServiceError> {
     let method = request.method();
     if method.is_safe() || route.create_only_methods.contains(method) {
         return Ok(());
@@ -57,7 +91,11 @@ pub(super) fn check(route: &RouteState, request: &Request) -> Result<(), Service
         let message = "If-None-Match: * can never succeed, because only what exists can be deleted";
         return Err(ServiceError::with_message(Code::BadVersion, message));
     }
+    if route.checks_changes {
+        request.extensions_mut().insert(CreateOnly);
+        return Ok(());
+    }
     Err(ServiceError::bad_arguments(
-        "this request does not support If-None-Match: *, because it can change what exists",
+        "this request does not support If-None-Match: *, because it only changes what exists",
     ))
 }

@@ -20,6 +20,7 @@ use roost_core::limits::{BODY_BYTES_MAX, DATA_BYTES_MAX, RESTORE_BODY_BYTES_MAX}
 use roost_core::types::{Data, SessionId, ZnodePath};
 use roost_net::text;
 
+use super::create_only::CreateOnly;
 use super::fields::FieldError;
 use super::{fields, guards, syntax};
 use crate::http::HttpServer;
@@ -382,7 +383,8 @@ impl FromRequestParts<HttpServer> for Caller {
 
         let reason = parts.headers.get(REASON).filter(|_| !parts.method.is_safe());
         let reason = reason.map(|reason| percent_decode(reason.as_bytes()).decode_utf8_lossy());
-        let caller = Caller { session, idempotency_key, ..Caller::new(authority) };
+        let is_create_only = parts.extensions.get::<CreateOnly>().is_some();
+        let caller = Caller { session, idempotency_key, is_create_only, ..Caller::new(authority) };
         let mut caller = caller.with_reason(reason.as_deref())?;
 
         guards::attach(server.node(), parts, &mut caller).await?;

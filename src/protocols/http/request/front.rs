@@ -114,7 +114,7 @@ async fn serve(context: &RequestContext<'_>, request: Request, next: &Next) -> H
 
     let mut request = Request::from_parts(parts, body);
     check_query(context, &mut request)?;
-    create_only::check(context.route, &request)?;
+    create_only::check(context.route, &mut request)?;
 
     // No fingerprint for streams: the idempotency key of a live registration covers whatever the
     // client registers.

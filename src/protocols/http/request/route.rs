@@ -28,6 +28,8 @@ pub(crate) struct RouteState {
     pub(crate) without_query: Arc<[Method]>,
     /// Whether its writes [store their responses](crate::http::retries).
     pub(crate) stores_responses: bool,
+    /// Whether its writes [check](super::create_only::checks_changes) what they change.
+    pub(crate) checks_changes: bool,
     /// Its writes that [accept](super::create_only) `If-None-Match: *`.
     pub(crate) create_only_methods: &'static [Method],
     /// Whether a proxy may [store](super::caching) the responses to its reads.

@@ -1,5 +1,7 @@
 //! Writes with `If-None-Match: *`.
 
+use serde_json::json;
+
 use super::TestApi;
 
 const CREATE_ONLY: (&str, &str) = ("if-none-match", "*");
@@ -18,6 +20,7 @@ async fn a_create_only_write_succeeds_once_and_then_changes_nothing() {
         ("PUT /v1/key?store=nacos&key=group/b&format=json", "#"),
         ("PUT /v1/access/users/ann", r#"{"groups":["g#"]}"#),
         ("PUT /v1/access/grants/g", r#"{"may":"read","pattern":"/#","to":["user:ann"]}"#),
+        ("POST /v1/access/blocks", r#"{"client":"192.0.2.1","ttl_s":#00,"reason":"test"}"#),
         ("POST /v1/register", r#"{"providers":[{"service":"web","id":"a","host":"h","port":#}]}"#),
         ("POST /v1/ns/test/services/web/providers", r#"{"id":"a","host":"h","port":#}"#),
     ] {
@@ -47,12 +50,53 @@ async fn a_write_that_cannot_only_create_is_rejected() {
         ("POST /v1/multi", r#"{"ops":[{"op":"set","path":"/a","data":"x"}]}"#, 412),
         ("POST /v1/multi", r#"{"ops":[{"op":"delete","path":"/a"}]}"#, 412),
         ("PUT /v1/key?store=etcd&key=k&revision=3", "2", 400),
-        ("PUT /v1/mode", r#"{"mode":"strict","reason":"test"}"#, 400),
+        ("PUT /v1/mode", r#"{"mode":"strict","reason":"test"}"#, 412),
+        ("POST /v1/purge?path=/a", "", 400),
     ] {
         let response = api.send_streaming(request, &[CREATE_ONLY], body).await;
         assert_eq!(response.status(), status, "{request} {body}");
     }
     assert_eq!(api.node.local().zxid(), before);
+}
+
+#[tokio::test]
+async fn a_command_or_a_dry_run_succeeds_but_no_instance_is_changed() {
+    let api = TestApi::new().await;
+    let (_, token) = api.open_long_session().await;
+    let headers = [CREATE_ONLY, ("roost-session", token.as_str())];
+    let instance = r#"{"id":"a","host":"h","port":1}"#;
+    assert_eq!(api.send("POST /v1/services/web/providers", &headers, instance).await.status, 201);
+
+    let before = last_modified(&api);
+    let path = "/services/web/providers/a";
+    for (request, mut body, status) in [
+        ("POST /commands/stat_reset", json!({}), 200),
+        ("PUT /v1/mode", json!({"mode": "strict", "dry_run": true}), 200),
+        ("POST /v1/prune", json!({"dry_run": true}), 200),
+        ("POST /v1/drains", json!({"instances": [path], "dry_run": true}), 200),
+        ("POST /v1/drains", json!({"instances": [path]}), 412),
+        ("POST /v1/drain", json!({"instance": path}), 412),
+        ("POST /v1/services/web/providers/a/drain", json!({}), 412),
+        ("POST /v1/deregister", json!({"instance": path, "dry_run": true}), 200),
+        ("POST /v1/deregister", json!({"instance": path}), 412),
+    ] {
+        body["reason"] = json!("test");
+        let response = api.send(request, &headers, body.to_string()).await;
+        assert_eq!(response.status, status, "{request} {body}: {}", response.json());
+    }
+    assert_eq!(last_modified(&api), before);
+    assert!(api.node.local().get(path).is_some());
+}
+
+#[tokio::test]
+async fn a_deletion_can_be_undone_with_the_header() {
+    let api = TestApi::new().await;
+    assert_eq!(api.send("POST /v1/znodes/a", &[], "1").await.status, 201);
+    let deleted = api.send("DELETE /v1/znodes/a", &[], "").await.json();
+
+    let undo = json!({"deletion": deleted["zxid"], "reason": "test"}).to_string();
+    let response = api.send("POST /v1/undo", &[CREATE_ONLY], undo).await;
+    assert_eq!(response.json()["restored"], json!(["/a"]), "{}", response.json());
 }
 
 #[tokio::test]

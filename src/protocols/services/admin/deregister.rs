@@ -93,6 +93,7 @@ async fn deregister_own(
         return Ok(dry_run_response(&view.tree, caller, &paths, &tombstones));
     }
 
+    caller.check_may_change()?;
     for round in 0..ROUNDS_MAX {
         let mut ops: Vec<Op> =
             paths.iter().map(|path| Op::DeleteOwn { path: path.clone() }).collect();
@@ -273,6 +274,7 @@ async fn deregister_selected(
             &tombstones,
             node.wall_ms(),
         )?;
+        caller.check_may_submit(&op)?;
         let request = match candidates.first() {
             // A copy may find fewer batches left, so their rounds do not identify them.
             Some((first, czxid)) if round > 0 && removal.block.is_none() => {

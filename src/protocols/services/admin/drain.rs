@@ -155,6 +155,7 @@ pub(super) async fn start_drain(
         return Err(ServiceError::bad_arguments(message));
     }
 
+    caller.check_may_change()?;
     let leaving = DrainRequest {
         path,
         session: caller.session,
@@ -331,6 +332,10 @@ pub(crate) async fn drain_many(
     if dry_run {
         response.instances = paths.iter().map(|path| show(&tree, path)).collect();
         return Ok(response);
+    }
+
+    if !paths.is_empty() {
+        caller.check_may_change()?;
     }
 
     write::begin_steps(node, &caller).await?;

@@ -34,6 +34,7 @@ pub(crate) async fn close_other_sessions(
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
     for session in sessions {
         check_may_close(&tree, caller, *session)?;
+        caller.check_may_change()?;
     }
 
     let (targets, term) = match filter {

@@ -62,6 +62,8 @@ pub(crate) struct Caller {
     /// The suffix of the key that stores the response, if the transaction succeeds.
     pub(crate) response: Option<Arc<str>>,
     pub(crate) login: Login,
+    /// Whether the request must fail rather than change anything that exists.
+    pub(crate) is_create_only: bool,
 }
 
 impl Caller {
@@ -123,6 +125,7 @@ impl Caller {
             idempotency_key: None,
             response: None,
             login: Login::default(),
+            is_create_only: false,
         }
     }
 
@@ -156,7 +159,26 @@ impl Caller {
 
     /// Returns the same client for a follow-up request, without the idempotency key.
     pub(crate) fn for_next_request(&self) -> Caller {
-        Caller { session: self.session, ..Caller::new(self.authority.clone()) }
+        let Caller { session, is_create_only, .. } = *self;
+        Caller { session, is_create_only, ..Caller::new(self.authority.clone()) }
+    }
+
+    /// Fails if the request may only create things.
+    pub(crate) fn check_may_change(&self) -> Result<(), ServiceError> {
+        if self.is_create_only {
+            let message =
+                "this request would change what exists, and If-None-Match: * only allows creating";
+            return Err(ServiceError::with_message(Code::BadVersion, message));
+        }
+        Ok(())
+    }
+
+    /// Fails if the request may only create things, and `op` does more than that.
+    pub(crate) fn check_may_submit(&self, op: &Op) -> Result<(), ServiceError> {
+        let changes_nothing = |op: &Op| {
+            matches!(op, Op::Create { .. } | Op::Check { .. } | Op::CheckUnmodified { .. })
+        };
+        if op.parts().iter().all(changes_nothing) { Ok(()) } else { self.check_may_change() }
     }
 
     /// Returns the same client for one of several transactions of its request. Each `step` has its
