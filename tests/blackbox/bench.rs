@@ -1,10 +1,13 @@
 //! Tests `roost bench deploy`.
 
+use std::io;
 use std::process::Stdio;
+use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
 use crate::harness::{Cluster, ROOST, Shell};
@@ -117,4 +120,73 @@ async fn repeated_deployments_register_each_service_as_its_own_user() {
     let phase = |line: &str| serde_json::from_str::<Value>(line).unwrap()["phase"].take();
     let phases: Vec<Value> = result.out.lines().map(phase).collect();
     assert_eq!(phases, ["start", "deploy", "deploy", "deploy", "verify"]);
+}
+
+/// What ends a session while its deregistration is on the way.
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Duplicate,
+    Expiry,
+}
+
+/// Sends `request` on a connection of its own, and returns whether it has succeeded.
+async fn succeeds(node: &str, request: &str) -> io::Result<bool> {
+    let mut connection = TcpStream::connect(node).await?;
+    connection.write_all(request.as_bytes()).await?;
+
+    let mut status = String::new();
+    BufReader::new(connection).read_line(&mut status).await?;
+    Ok(status.contains(" 200 "))
+}
+
+/// Relays a connection to `node`, but holds back a deregistration until its session has ended.
+async fn relay(client: TcpStream, node: String, ending: Ending) -> io::Result<()> {
+    let (mut requests, mut to_client) = client.into_split();
+    let (mut responses, mut to_node) = TcpStream::connect(&node).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_client).await });
+
+    let mut buffer = [0; 4096];
+    while let length @ 1.. = requests.read(&mut buffer).await? {
+        let request = String::from_utf8_lossy(&buffer[..length]);
+        let target = request.strip_prefix("DELETE ").and_then(|rest| rest.split(' ').next());
+        if let Some(session) = target.filter(|path| path.starts_with("/v1/sessions/")) {
+            let first = match ending {
+                Ending::Duplicate => request.to_string(),
+                Ending::Expiry => format!("GET {session} HTTP/1.1\r\nhost: {node}\r\n\r\n"),
+            };
+            while succeeds(&node, &first).await? {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+        to_node.write_all(&buffer[..length]).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deregistration_counts_an_expired_session_but_not_a_duplicate() {
+    let (_cluster, shell) = start_node("http").await;
+    let node = shell.endpoints.trim_start_matches("http://");
+
+    for (ending, timeout_ms, expected) in
+        [(Ending::Expiry, 2_000, json!(1)), (Ending::Duplicate, 15_000, Value::Null)]
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let relayed = Shell { endpoints: listener.local_addr().unwrap().to_string() };
+        let node = node.to_owned();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, node.clone(), ending));
+            }
+        });
+
+        let sizes = "--providers 1 --consumers 1";
+        let line = format!("--json bench deploy {sizes} --timeout-ms {timeout_ms}");
+        let result = relayed.run(&line).await;
+        assert_eq!(result.code, 0, "{result:?}");
+
+        let report: Value = serde_json::from_str(result.out.lines().nth(1).unwrap()).unwrap();
+        let expired = &report["errors"]["deregistration/session_expired"];
+        assert_eq!(*expired, expected, "{ending:?}: {result:?}");
+    }
 }

@@ -179,6 +179,11 @@ impl ProviderControl {
         *self.renewed_at.lock() = sent_at;
     }
 
+    /// Returns whether a session timeout has passed since the last acknowledged renewal.
+    pub(super) fn may_have_expired(&self) -> bool {
+        self.renewed_at.lock().elapsed() >= self.session_timeout
+    }
+
     /// Reports that the provider exits although no server has confirmed its deregistration.
     pub(super) fn report_unconfirmed_stop(&self) {
         let expires_at = *self.renewed_at.lock() + self.session_timeout;

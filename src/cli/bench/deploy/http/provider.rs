@@ -385,7 +385,15 @@ impl HttpProvider<'_> {
         };
 
         let call = LibraryCall { activity, request: &request, body, limit, stagger };
-        self.caller.fetch(&call).await.inspect_err(|failure| self.record_failure(activity, failure))
+        self.caller.fetch(&call).await.inspect_err(|failure| {
+            // A session that is gone before its timeout was ended by another copy of the request.
+            let is_duplicate = activity == ClientActivity::Deregistration
+                && failure.is_gone()
+                && !self.control.may_have_expired();
+            if !is_duplicate {
+                self.record_failure(activity, failure);
+            }
+        })
     }
 }
 
