@@ -493,8 +493,8 @@ fn summary(nodes: &[DevNode], elapsed: Duration) -> (Value, String) {
         let endpoints = endpoints.join(",");
         text += &format!(
             "Try, in another terminal:\n  export ROOST_ENDPOINTS={endpoints}\n{exports}  roost status\n  \
-             roost watch web\n  \
-             roost run --service web --addr 127.0.0.1:9001 -- sleep 60\n"
+             roost watch orders &\n  \
+             roost run --service orders --addr 127.0.0.1:9001 -- sleep 60\n"
         );
         for (about, addresses) in interfaces.iter().filter(|(_, addresses)| !addresses.is_empty()) {
             text += &format!("{} {addresses}\n", about.invitation);
