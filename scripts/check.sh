@@ -197,6 +197,7 @@ external() {
 static_checks() {
     step scripts/lint.sh
     step scripts/bench/test_measure.py
+    step scripts/bench/test_faults.py
     # The published tables are those of the raw results.
     step scripts/bench/measure.py render --check
     step scripts/deny.sh

@@ -21,7 +21,7 @@ use crate::ap::{self, Form};
 use crate::fault::Net;
 use crate::history::load;
 use crate::history::registry::TimedEvent;
-use crate::report::{self, LookupReport};
+use crate::report::{self, LookupReport, has_late_timers};
 use crate::run::{RunResult, run};
 use crate::schedule::{Scenario, Schedule, parse_ms};
 use crate::sites::{self, SitesOptions, SitesResult};
@@ -33,7 +33,6 @@ use options::{
     check_duration, check_faults_apply, check_support, make_schedule, parse_positive_ms,
     schedule_for, select_families, select_schedules, select_workloads,
 };
-use planned::has_late_timers;
 use publish::{COMPARISON_FILE, publish, render, write_comparison};
 
 /// The targets that run when `--target` is not given.
@@ -44,7 +43,8 @@ const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consu
                            roost-zk-strict, roost-etcd-strict, roost-consul-strict, \
                            roost-zk-linearizable, roost-zk-linearizable-strict, ap-described, \
                            ap-careful, rnacos, zookeeper, etcd, eureka, eureka-tuned, \
-                           roost-eureka, roost-eureka-strict";
+                           roost-eureka, roost-eureka-strict, roost-eureka-no-stale, \
+                           roost-eureka-no-stale-strict";
 
 /// The fault families that a schedule is generated from when `--faults` is not given.
 const DEFAULT_FAMILIES: &str = "network,process";
@@ -113,6 +113,9 @@ enum Verb {
         /// in the output directory with the same schedule, versions and settings.
         #[arg(long)]
         resume: bool,
+        /// With `--resume`, also repeat the runs whose timers were late in all earlier attempts.
+        #[arg(long, requires = "resume")]
+        repeat_late: bool,
     },
     /// Run every workload that each target supports without faults. All checks must pass, even
     /// those that a target does not guarantee under faults.
@@ -174,8 +177,8 @@ struct TargetArgs {
     /// roost-automatic, roost-strict, roost-zk-strict, roost-etcd-strict, roost-consul-strict,
     /// roost-automatic-strict, roost-zk-linearizable, roost-zk-linearizable-strict, ap-described,
     /// ap-careful, rnacos, zookeeper, etcd, eureka, eureka-tuned, roost-eureka,
-    /// roost-eureka-strict. Defaults to every installed target that supports the workload, except
-    /// Eureka and the `roost-` variants.
+    /// roost-eureka-strict, roost-eureka-no-stale, roost-eureka-no-stale-strict. Defaults to every
+    /// installed target that supports the workload, except Eureka and the `roost-` variants.
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
     /// Session timeout.
@@ -304,9 +307,10 @@ async fn execute(command: Command) -> Result<bool, String> {
         Verb::Demo { out, roost, eureka } => demo(roost.as_deref(), eureka, &out).await,
         Verb::Timeline { file, targets, out } => timeline(&file, targets, &out).await,
         Verb::Run(args) => run_all(&args, &[Workload::Registry]).await,
-        Verb::Compare { run, publish: is_published, seeds, jobs, resume } => {
+        Verb::Compare { run, publish: is_published, seeds, jobs, resume, repeat_late } => {
             if is_published || seeds.is_some_and(|seeds| seeds > 1) {
-                return publish(&run, seeds.unwrap_or(DEFAULT_SEEDS), jobs, resume).await;
+                let seeds = seeds.unwrap_or(DEFAULT_SEEDS);
+                return publish(&run, seeds, jobs, resume, repeat_late).await;
             }
             if jobs > 1 || resume {
                 return Err("--jobs and --resume require --publish, or several --seeds".into());
@@ -404,6 +408,10 @@ fn find_system(name: &str, args: &TargetArgs) -> Result<Arc<dyn System>, String>
         "roost-eureka" | "roost-eureka-strict" => {
             Eureka::check_usable(args.timeout)?;
             roost(AccessMode::Eureka)
+        }
+        "roost-eureka-no-stale" | "roost-eureka-no-stale-strict" => {
+            Eureka::check_usable(args.timeout)?;
+            roost(AccessMode::NoStaleEureka)
         }
         "eureka" | "eureka-tuned" => {
             Eureka::check_usable(args.timeout)?;

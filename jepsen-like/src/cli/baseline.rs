@@ -8,9 +8,10 @@ use clap::{Args, ValueEnum};
 use futures::StreamExt;
 
 use super::options::{check_duration, select_workloads};
-use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
+use super::planned::{Attempts, PlannedRun, complete_all};
 use super::{TargetArgs, select_systems, to_json, write_file};
 use crate::fault::Net;
+use crate::report::has_late_timers;
 use crate::run::RunResult;
 use crate::schedule::{Scenario, parse_ms};
 use crate::workload::Workload;

@@ -8,14 +8,14 @@ use futures::StreamExt;
 use futures::future::join_all;
 use tokio::sync::Mutex;
 
-use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
+use super::planned::{Attempts, PlannedRun, complete_all};
 use super::{
     TargetArgs, current_exe, find_roost, print_lookups, select_systems, to_json, write_file,
     write_report,
 };
 use crate::ap::Form;
 use crate::fault::Net;
-use crate::report::{self, LookupReport, Tradeoff};
+use crate::report::{self, LookupReport, Tradeoff, has_late_timers};
 use crate::run::RunResult;
 use crate::schedule::Schedule;
 use crate::target::{AccessMode, ApRegistry, Eureka, Roost, System};

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use super::options::schedule_for;
 use super::write_file;
 use crate::fault::Net;
-use crate::report::LAG_MS_MAX;
+use crate::report::has_late_timers;
 use crate::run::{RunResult, Testbed};
 use crate::schedule::{Scenario, Schedule};
 use crate::target::System;
@@ -48,10 +48,11 @@ pub(super) struct Attempts {
     pub(super) failures: Vec<String>,
 }
 
-/// Returns whether the machine was too busy for `result` to count. A run whose clients were
-/// slowed down measures correspondingly longer times, so it tolerates more lag.
-pub(super) fn has_late_timers(result: &RunResult) -> bool {
-    result.lag_ms() > LAG_MS_MAX * f64::from(result.slowdown())
+impl Attempts {
+    /// Makes the run count as unfinished, if it only counted because it had no attempts left.
+    pub(super) fn reopen_if_late(&mut self) {
+        self.repeated.extend(self.result.take_if(|result| should_repeat(result, has_late_timers)));
+    }
 }
 
 /// Returns whether to repeat a run. One that broke a promise always counts, so that repeating it
@@ -164,7 +165,7 @@ impl PlannedRun {
 
 #[cfg(test)]
 mod tests {
-    use super::{has_late_timers, should_repeat};
+    use super::{Attempts, has_late_timers, should_repeat};
     use crate::check::Verdict;
     use crate::check::registry::Distribution;
     use crate::judge::LOST;
@@ -183,5 +184,18 @@ mod tests {
 
         run.unpromised.insert(LOST.into());
         assert!(should_repeat(&run, has_late_timers));
+    }
+
+    #[test]
+    fn only_a_late_run_is_reopened_and_its_attempt_stays_on_record() {
+        for (lag_ms, is_reopened) in [(1.0, false), (900.0, true)] {
+            let mut run = result("roost", 0, &[]);
+            run.timer_lag_ms = Distribution::new(vec![lag_ms]);
+
+            let mut attempts = Attempts { result: Some(run), ..Attempts::default() };
+            attempts.reopen_if_late();
+            assert_eq!(attempts.result.is_none(), is_reopened);
+            assert_eq!(attempts.repeated.len(), usize::from(is_reopened));
+        }
     }
 }

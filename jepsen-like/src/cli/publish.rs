@@ -8,12 +8,12 @@ use futures::StreamExt;
 use tokio::sync::Mutex;
 
 use super::options::{check_support, select_schedules};
-use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
+use super::planned::{Attempts, PlannedRun, complete_all};
 use super::{
     RunArgs, SITES_FILE, current_exe, load_results, print_failures, print_result, profile_flag,
     select_systems, to_json, write_file,
 };
-use crate::report::{self, COMPARED_WORKLOADS, Comparison, Results, SystemInfo};
+use crate::report::{self, COMPARED_WORKLOADS, Comparison, Results, SystemInfo, has_late_timers};
 use crate::run::RunResult;
 use crate::schedule::{Scenario, Schedule};
 use crate::sites::SitesResult;
@@ -29,12 +29,14 @@ pub(super) const COMPARISON_FILE: &str = "comparison.json";
 const RESULTS_FILE: &str = "results.jsonl";
 
 /// Runs the workloads in each scenario with `seeds` consecutive seeds, and writes the
-/// comparison page. Up to `jobs` runs overlap. If `is_resumed`, finished runs are not made again.
+/// comparison page. Up to `jobs` runs overlap. If `is_resumed`, finished runs are not made again,
+/// except that `repeats_late` gives those with late timers new attempts.
 pub(super) async fn publish(
     args: &RunArgs,
     seeds: u64,
     jobs: u8,
     is_resumed: bool,
+    repeats_late: bool,
 ) -> Result<bool, String> {
     let workloads =
         if args.workload.is_empty() { &[Workload::Registry] } else { &args.workload[..] };
@@ -54,13 +56,15 @@ pub(super) async fn publish(
 
     let starting = Arc::new(Mutex::new(()));
     let mut planned = Vec::new();
-    for schedule in &schedules {
+    let scenarios = schedules.len() / seeds as usize;
+    for (number, schedule) in schedules.iter().enumerate() {
         let dir = runs_dir(&args.out, schedule);
         std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
         write_schedule(&dir, schedule, is_resumed)?;
 
         for &workload in workloads {
-            for (system, info) in systems.iter().zip(&about.systems) {
+            for index in starting_order(number, scenarios, systems.len()) {
+                let (system, info) = (&systems[index], &about.systems[index]);
                 let run = PlannedRun {
                     workload,
                     system: Arc::clone(system),
@@ -70,7 +74,10 @@ pub(super) async fn publish(
                     dir: dir.clone(),
                     starting: Arc::clone(&starting),
                 };
-                let attempts = run.earlier_attempts(&info.version, is_resumed);
+                let mut attempts = run.earlier_attempts(&info.version, is_resumed);
+                if repeats_late {
+                    attempts.reopen_if_late();
+                }
                 planned.push((run, attempts));
             }
         }
@@ -103,6 +110,12 @@ pub(super) async fn publish(
             about.failed.extend(attempts.failures);
         }
 
+        // The reports show the systems in the same order for every schedule.
+        results.sort_by_key(|run| {
+            let workload = workloads.iter().position(|workload| *workload == run.workload);
+            (workload, about.systems.iter().position(|system| system.name == run.target))
+        });
+
         write_file(&runs_dir(&args.out, schedule).join("summary.json"), &to_json(&results)?)?;
         all_results.extend(results);
         about.schedules.push(schedule.to_string());
@@ -118,6 +131,14 @@ pub(super) async fn publish(
     }
     print_failures(&all_results);
     Ok(is_success(&about, &all_results))
+}
+
+/// Returns the indexes of the systems, in the order in which they start under the schedule with
+/// this `number`. The order rotates with each scenario and each seed, because the first runs of a
+/// group and the last ones can have a quieter machine.
+fn starting_order(number: usize, scenarios: usize, systems: usize) -> impl Iterator<Item = usize> {
+    let first = number / scenarios + number % scenarios;
+    (first..first + systems).map(move |index| index % systems)
 }
 
 /// Saves `schedule` in `dir`. A resumed comparison must not change it, because the earlier results
@@ -260,7 +281,16 @@ fn load_sites_results(dir: &Path) -> Result<Vec<SitesResult>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Scenario, write_schedule};
+    use super::{Scenario, starting_order, write_schedule};
+
+    #[test]
+    fn another_system_starts_first_in_each_scenario_and_with_each_seed() {
+        let order = |number| starting_order(number, 3, 3).collect::<Vec<_>>();
+        let rotations = [[0, 1, 2], [1, 2, 0], [2, 0, 1]];
+
+        assert_eq!([0, 1, 2].map(order), rotations, "the scenarios of the first seed");
+        assert_eq!([0, 3, 6].map(order), rotations, "the seeds of the first scenario");
+    }
 
     #[test]
     fn a_resumed_comparison_cannot_change_the_schedule_of_its_results() {

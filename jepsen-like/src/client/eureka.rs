@@ -15,7 +15,8 @@ use super::{
 use crate::check::set::Added;
 use crate::history::kv::{KvCall, KvResponse};
 
-/// A read-only client for a single server with Eureka's API.
+/// A read-only client for a single server with Eureka's API. It ignores the header `Roost-Stale`,
+/// as Netflix's client does, because a mark that no application sees is not a warning.
 pub struct EurekaReader {
     node: u8,
     url: String,
@@ -128,9 +129,25 @@ impl TargetClient for EurekaReader {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::time::Duration;
 
-    use super::{Providers, parse_providers};
+    use axum::{Json, Router};
+    use serde_json::json;
+    use tokio::net::TcpListener;
+
+    use super::{EurekaReader, Providers, TargetClient, parse_providers};
+    use crate::history::registry::RawList;
+
+    #[tokio::test]
+    async fn a_mark_that_eureka_clients_ignore_is_not_a_warning() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let marked = || async { ([("roost-stale", "true")], Json(json!({"applications": {}}))) };
+        tokio::spawn(axum::serve(listener, Router::new().fallback(marked)).into_future());
+
+        let reader = EurekaReader::new(1, &addr, Duration::from_secs(60)).unwrap();
+        assert_eq!(reader.lookup("web").await.unwrap(), RawList::unmarked(Vec::new()));
+    }
 
     #[test]
     fn only_the_instances_of_the_service_that_are_up_are_listed() {

@@ -38,7 +38,7 @@ pub use chart::chart;
 pub use comparison::{Comparison, SystemInfo, comparison};
 pub use lookups::LookupReport;
 pub use markdown::markdown;
-pub(crate) use prose::LAG_MS_MAX;
+pub(crate) use prose::has_late_timers;
 pub use prose::warnings;
 pub use results::Results;
 pub use sites::{describe_sites, sites_page};

@@ -15,7 +15,7 @@ const EQUAL_TOLERANCE: f64 = 0.1;
 
 /// If the clients' own timers lag by more than this (p99), the timings reflect the machine rather
 /// than the registries.
-pub(crate) const LAG_MS_MAX: f64 = 50.0;
+pub(super) const LAG_MS_MAX: f64 = 50.0;
 
 /// Returns the conclusions from `results` as sentences, most important first.
 pub(super) fn conclusions(results: &[RunResult]) -> Vec<String> {
@@ -75,6 +75,12 @@ fn describe_doubts(results: &[RunResult]) -> Vec<String> {
 
     sentences.extend(overload_warning(results.iter().map(RunResult::lag_ms)));
     sentences
+}
+
+/// Returns whether the machine was too busy for `result` to count. A run whose clients were
+/// slowed down measures correspondingly longer times, so it tolerates more lag.
+pub(crate) fn has_late_timers(result: &RunResult) -> bool {
+    result.lag_ms() > LAG_MS_MAX * f64::from(result.slowdown())
 }
 
 /// Returns a warning if the clients' timers lagged by more than [`LAG_MS_MAX`] (p99), which means

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::comparison::{Comparison, SystemInfo};
 use super::metrics::METRICS;
+use super::prose::has_late_timers;
 use crate::judge::{CHANGES_LAST, LISTS_ADVANCE, LOST, NEVER_HIDDEN, NEVER_KEPT, ONE_PRIMARY};
 use crate::run::RunResult;
 use crate::schedule::Scenario;
@@ -67,6 +68,9 @@ pub(super) struct RunValues {
     /// Whether the run was repeated because its timers were late. Such a run does not count.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_repeated: bool,
+    /// Whether the timers were later than the suite tolerates. Older results lack this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_late: bool,
     /// How late the clients' timers fired (p99).
     pub(super) lag_ms: f64,
     /// The names of the violated verdicts.
@@ -90,6 +94,7 @@ impl RunValues {
             timeout_ms: Some(run.frame.timeout_us / 1_000),
             is_inconclusive: run.is_inconclusive(),
             is_repeated: false,
+            is_late: has_late_timers(run),
             lag_ms: run.lag_ms().round(),
             violated: violated.map(|(name, _)| name.clone()).collect(),
             values: METRICS.iter().map(|metric| metric.of(run).map(round)).collect(),

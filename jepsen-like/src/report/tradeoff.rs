@@ -14,6 +14,13 @@ const MARGIN_MIN: f64 = 0.25;
 /// They must also differ by this fraction of the larger value, because each comes from one run.
 const MARGIN_FRACTION_MIN: f64 = 0.2;
 
+/// The targets whose lookups use roost's HTTP API, which never returns a stale list by default.
+const HTTP_TARGETS: [&str; 2] = ["roost", "roost-strict"];
+const OTHER_PROTOCOLS: &str = "\
+    roost's lookups used its HTTP API. Over DNS, Eureka, Nacos and xDS, a node that is cut off \
+    returns stale lists too, and the usual clients get no warning. To prevent that, use strict \
+    mode and turn off discovery.serve_stale, which new clusters have on.";
+
 /// The main metrics of several targets.
 pub struct Tradeoff<'a> {
     targets: Vec<&'a str>,
@@ -72,7 +79,16 @@ impl<'a> Tradeoff<'a> {
     /// Says how the first target differed from each of the others.
     pub fn conclusions(&self) -> Vec<String> {
         let comparisons = (1..self.targets.len()).map(|other| self.compare_with(other));
-        comparisons.chain(self.describe_majority_rule()).collect()
+        comparisons.chain(self.qualify_lookups()).chain(self.describe_majority_rule()).collect()
+    }
+
+    /// Says that what roost's lookups returned does not apply to all of its protocols.
+    fn qualify_lookups(&self) -> Option<String> {
+        let lookups = self.rows.iter().find(|row| row.metric.is_about_lookups())?;
+        let mut values = self.targets.iter().zip(&lookups.values);
+        let has_used_http =
+            values.any(|(target, value)| HTTP_TARGETS.contains(target) && value.is_some());
+        has_used_http.then(|| OTHER_PROTOCOLS.to_owned())
     }
 
     /// Names the targets that would have had two primaries without the majority rule.
@@ -166,6 +182,7 @@ impl<'a> Tradeoff<'a> {
 mod tests {
     use super::Tradeoff;
     use crate::check::Verdict;
+    use crate::check::lookups::tests::two_nodes;
     use crate::judge::{ENOUGH, figures};
     use crate::report::tests::{coordination_result, result};
     use crate::run::RunResult;
@@ -211,6 +228,19 @@ mod tests {
 
         assert_eq!(conclusions(0.0), ["Compared with ap, cp had about the same results."]);
         assert!(conclusions(9.0)[1].ends_with("would have had two primaries with ap."));
+    }
+
+    #[test]
+    fn a_conclusion_about_lookups_over_http_names_the_setting_of_the_other_protocols() {
+        for (target, is_named) in [("roost-strict", true), ("etcd", false)] {
+            let mut results = [result(target, 0, &[]), result("ap", 0, &[])];
+            for run in &mut results {
+                run.measures.as_mut().unwrap().lookups = Some(two_nodes(&run.bands, 0));
+            }
+
+            let text = Tradeoff::new(&results).conclusions().concat();
+            assert_eq!(text.contains("discovery.serve_stale"), is_named, "{text}");
+        }
     }
 
     #[test]

@@ -33,6 +33,9 @@ pub enum AccessMode {
     Consul,
     /// Over Eureka's API, with Netflix's client.
     Eureka,
+    /// The same, but with `discovery.serve_stale` turned off. Of the suite's clients, only Eureka's
+    /// are affected by that setting.
+    NoStaleEureka,
 }
 
 /// Runs `roost serve`.
@@ -55,6 +58,63 @@ const GRACE_MS: u32 = 500;
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Roost {
+    /// Returns the configuration file of the node at `place`. It has the settings of the samples in
+    /// `config/`, except for `zk.session_timeout_ms_min`. That would give ZooKeeper clients longer
+    /// sessions than `--timeout` gives the clients of every other target.
+    fn config(&self, place: &Placement) -> String {
+        let Placement { id, host, client, http, peer, .. } = place;
+        let id = if self.is_automatic { String::new() } else { format!("id = {id}\n") };
+        let mut config = format!(
+            "[node]\n{id}data_dir = {:?}\n[http]\nlisten = \"{host}:{http}\"\n\
+             [peer]\nlisten = \"{host}:{peer}\"\n[cluster]\nsecret = \"a secret of the suite\"\n",
+            self.data_dir(place)
+        );
+
+        let serves_stale = self.access != AccessMode::NoStaleEureka;
+        config += &format!("[discovery]\nserve_stale = {serves_stale}\n");
+
+        if self.is_automatic {
+            // With times this short, ordinary faults cause demotions and removals too.
+            let join: Vec<&String> = place.others.values().chain([&place.peer_addr]).collect();
+            config += &format!(
+                "[membership]\njoin = {join:?}\nadvertise = {:?}\ndemote_after_ms = 2000\n\
+                 promote_after_ms = 500\nremove_after_ms = 6000\n",
+                place.peer_addr
+            );
+        }
+
+        let listeners = match (place.zk_and_etcd, self.access) {
+            (Some([zk, etcd]), _) => vec![("zk", zk), ("etcd", etcd)],
+            (None, AccessMode::Http) => Vec::new(),
+            (None, AccessMode::Zk | AccessMode::LinearizableZk | AccessMode::Tuned) => {
+                vec![("zk", *client)]
+            }
+            (None, AccessMode::Etcd) => vec![("etcd", *client)],
+            (None, AccessMode::Consul) => vec![("consul", *client)],
+            (None, AccessMode::Eureka | AccessMode::NoStaleEureka) => vec![("eureka", *client)],
+        };
+        for (section, port) in listeners {
+            config += &format!("[{section}]\nlisten = \"{host}:{port}\"\n");
+            if section == "zk" {
+                config += "publish_addresses = false\n";
+            }
+            if self.access == AccessMode::LinearizableZk {
+                config += "linearizable_reads = true\n";
+            }
+        }
+
+        config += match self.workload {
+            Workload::Mixed | Workload::Coordination => "",
+            // By default, roost probes instances at any address except those of its own machine.
+            // Strict mode gets the same permission, so that the checkers notice if it probes.
+            Workload::Registry => "[probe]\nnetworks = [\"127.0.0.0/8\"]\n",
+            // Take snapshots as often as possible, so that a short run has some.
+            _ => "[raft]\nsnapshot_log_bytes = 1048576\nlog_entries_kept = 50\n",
+        };
+
+        config
+    }
+
     /// Runs `roost init --wait`, and returns whether it succeeded.
     async fn init_automatically(&self, places: &[Placement]) -> bool {
         let mut command = Command::new(&self.program);
@@ -96,6 +156,7 @@ impl System for Roost {
             AccessMode::Etcd => "roost-etcd",
             AccessMode::Consul => "roost-consul",
             AccessMode::Eureka => "roost-eureka",
+            AccessMode::NoStaleEureka => "roost-eureka-no-stale",
         };
         if self.is_strict { format!("{name}-strict") } else { name.into() }
     }
@@ -105,7 +166,7 @@ impl System for Roost {
     }
 
     fn has_eureka_clients(&self) -> bool {
-        self.access == AccessMode::Eureka
+        matches!(self.access, AccessMode::Eureka | AccessMode::NoStaleEureka)
     }
 
     fn runs(&self, workload: Workload) -> bool {
@@ -133,6 +194,7 @@ impl System for Roost {
 
     fn forbids_stale_lookups(&self) -> bool {
         self.access == AccessMode::LinearizableZk
+            || (self.access == AccessMode::NoStaleEureka && self.is_strict)
     }
 
     fn has_all_protocols(&self) -> bool {
@@ -152,22 +214,30 @@ impl System for Roost {
     }
 
     fn settings(&self) -> String {
-        if self.access == AccessMode::LinearizableZk {
-            let plain = Roost { access: AccessMode::Zk, ..self.clone() }.settings();
-            return format!("{plain} In addition, `zk.linearizable_reads` is on.");
+        let mode = if self.is_strict { "Strict" } else { "Protective" };
+        let stale = match self.access {
+            AccessMode::NoStaleEureka => "but with `discovery.serve_stale` off",
+            _ => "in which `discovery.serve_stale` is on",
+        };
+        let mut text = format!("{mode} mode, with the sample configuration, {stale}.");
+
+        if !self.is_strict {
+            text += " Instances on loopback addresses may be probed (`[probe] networks`), as those \
+                     on other machines are by default.";
         }
-        if self.is_strict {
-            return "Strict mode, with default settings.".into();
+        if matches!(self.access, AccessMode::Zk | AccessMode::LinearizableZk | AccessMode::Tuned) {
+            text += " `zk.session_timeout_ms_min` is not set, so that sessions are as short as \
+                     with the other systems.";
         }
 
-        let common = "Protective mode, with default settings. Instances on loopback addresses \
-                   may be probed (`[probe] networks`), as those on other machines are by default.";
         match self.access {
+            AccessMode::LinearizableZk => text + " In addition, `zk.linearizable_reads` is on.",
             AccessMode::Tuned => format!(
-                "{common} Clients speak ZooKeeper's protocol. A `disconnect` policy ends a session {GRACE_MS} ms after its client has closed the \
-                 connection, as the manual recommends for crashed providers (docs/guides/TRAFFIC.md)."
+                "{text} Clients speak ZooKeeper's protocol. A `disconnect` policy ends a session \
+                 {GRACE_MS} ms after its client has closed the connection, as the manual \
+                 recommends for crashed providers (docs/guides/TRAFFIC.md)."
             ),
-            _ => common.into(),
+            _ => text,
         }
     }
 
@@ -183,58 +253,17 @@ impl System for Roost {
                 Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT).without_sync())
             }
             AccessMode::Etcd => Arc::new(EtcdClient::new(node, addr, REQUEST_TIMEOUT)?),
-            AccessMode::Eureka => Arc::new(EurekaReader::new(node, addr, REQUEST_TIMEOUT)?),
+            AccessMode::Eureka | AccessMode::NoStaleEureka => {
+                Arc::new(EurekaReader::new(node, addr, REQUEST_TIMEOUT)?)
+            }
             AccessMode::Consul => Arc::new(ConsulClient::new(node, addr, REQUEST_TIMEOUT)?),
         })
     }
 
     fn command(&self, place: &Placement) -> Result<Command, String> {
-        let Placement { id, dir, host, client, http, peer, .. } = place;
-        let id = if self.is_automatic { String::new() } else { format!("id = {id}\n") };
-        let mut config = format!(
-            "[node]\n{id}data_dir = {:?}\n[http]\nlisten = \"{host}:{http}\"\n\
-             [peer]\nlisten = \"{host}:{peer}\"\n[cluster]\nsecret = \"a secret of the suite\"\n",
-            self.data_dir(place)
-        );
-
-        if self.is_automatic {
-            // With times this short, ordinary faults cause demotions and removals too.
-            let join: Vec<&String> = place.others.values().chain([&place.peer_addr]).collect();
-            config += &format!(
-                "[membership]\njoin = {join:?}\nadvertise = {:?}\ndemote_after_ms = 2000\n\
-                 promote_after_ms = 500\nremove_after_ms = 6000\n",
-                place.peer_addr
-            );
-        }
-
-        let listeners = match (place.zk_and_etcd, self.access) {
-            (Some([zk, etcd]), _) => vec![("zk", zk), ("etcd", etcd)],
-            (None, AccessMode::Http) => Vec::new(),
-            (None, AccessMode::Zk | AccessMode::LinearizableZk | AccessMode::Tuned) => {
-                vec![("zk", *client)]
-            }
-            (None, AccessMode::Etcd) => vec![("etcd", *client)],
-            (None, AccessMode::Consul) => vec![("consul", *client)],
-            (None, AccessMode::Eureka) => vec![("eureka", *client)],
-        };
-        for (section, port) in listeners {
-            config += &format!("[{section}]\nlisten = \"{host}:{port}\"\n");
-            if self.access == AccessMode::LinearizableZk {
-                config += "linearizable_reads = true\n";
-            }
-        }
-
-        config += match self.workload {
-            Workload::Mixed | Workload::Coordination => "",
-            // By default, roost probes instances at any address except those of its own machine.
-            // Strict mode gets the same permission, so that the checkers notice if it probes.
-            Workload::Registry => "[probe]\nnetworks = [\"127.0.0.0/8\"]\n",
-            // Take snapshots as often as possible, so that a short run has some.
-            _ => "[raft]\nsnapshot_log_bytes = 1048576\nlog_entries_kept = 50\n",
-        };
-
-        let file = dir.join("node.toml");
-        std::fs::write(&file, config).map_err(|err| format!("{}: {err}", file.display()))?;
+        let file = place.dir.join("node.toml");
+        std::fs::write(&file, self.config(place))
+            .map_err(|err| format!("{}: {err}", file.display()))?;
         let mut command = Command::new(&self.program);
         command.arg("serve").arg("--config").arg(file).env_remove("RUST_LOG");
         Ok(command)
@@ -268,8 +297,8 @@ impl System for Roost {
                 let members = members.clone();
                 async move {
                     if self.is_automatic {
- return self.init_automatically(places).await;
-}
+                        return self.init_automatically(places).await;
+                    }
                     self.init(&first, &members).await
                         || first.cluster().await.is_ok_and(|cluster| !cluster.members.is_empty())
                 }

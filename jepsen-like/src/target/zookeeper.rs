@@ -65,7 +65,13 @@ fn jar_path(library: &str) -> String {
 }
 
 fn class_path() -> String {
-    LIBRARIES.map(jar_path).join(":")
+    let libraries = LIBRARIES.map(jar_path).join(":");
+
+    // Only Debian's libraries name their own dependencies.
+    match std::env::var("ZOOKEEPER_JARS") {
+        Ok(directory) if directory != DEBIAN_JARS => format!("{libraries}:{directory}/*"),
+        _ => libraries,
+    }
 }
 
 /// Returns a server's response to the `srvr` command, or `None` if it is not serving.

@@ -6,6 +6,7 @@
 mod baseline;
 mod browser;
 mod compare;
+mod configuration;
 mod long;
 mod porcupine;
 mod strict;

@@ -1,0 +1,1 @@
+"""The plan, the programs and the results of faults.py."""
