@@ -78,6 +78,7 @@ class Deployment:
     service_size: int = SERVICE_SIZE
     deployments: int = 1
     is_secure: bool = False
+    has_linearizable_reads: bool = False
     # For how long the cost of the idle clients is measured, before the verify phase.
     idle_s: float = 0
     # None, during or after.
@@ -98,10 +99,12 @@ class Ensemble:
         self.servers = servers
         self.env: dict[str, str] = servers.env
         self.pids: list[int] = servers.pids
+        # The folder of a service keeps its ACL, so later deployments need the same logins.
+        self.password = secrets.token_hex(10)
 
     def add_owners(self, services: Sequence[str]) -> list[str]:
         """Returns a login for each service. ZooKeeper has no users, and accepts any."""
-        return [f"{name}:{secrets.token_hex(10)}" for name in services]
+        return [f"{name}:{self.password}" for name in services]
 
     def restart(self) -> None:
         """Kills and starts all servers, without waiting until they serve."""
@@ -130,6 +133,7 @@ def start_cluster(deployment: Deployment) -> Iterator[Cluster]:
         return
 
     options = ["--etcd"] * (deployment.protocol == "etcd") + ["--secure"] * deployment.is_secure
+    options += ["--linearizable-reads"] * deployment.has_linearizable_reads
     with Servers(deployment.server, deployment.binary, deployment.directory, options=options) as servers:
         # The commands get an empty environment, because the user's may describe another cluster.
         if deployment.server == "roost":

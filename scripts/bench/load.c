@@ -1,10 +1,10 @@
 /*
- * A load generator that costs little itself: one thread, bare sockets. BENCH_PROTOCOL is zookeeper, etcd, or http for roost's own interface,
- * by HTTP/1.1. BENCH_SERVERS names the servers; connections are spread over them. So all systems get the same requests.
+ * A load generator that costs little itself: one thread, bare sockets. BENCH_PROTOCOL is zookeeper, etcd, or http or http2 for roost's own
+ * interface. BENCH_SERVERS names the servers; connections are spread over them. So all systems get the same requests.
  *
- *   load fill ZNODES                              makes znodes of 256 B, a thousand below each parent; not by http
- *   load mixed READ_PERCENT OUTSTANDING SECONDS   reads and writes the first thousand
- *   load watch SUBSCRIBERS SECONDS                changes one of them for all subscribers, again and again; not by http
+ *   load fill ZNODES                                     makes znodes of 256 B, a thousand below each parent; not by HTTP
+ *   load mixed READ_PERCENT OUTSTANDING SECONDS [EACH]   reads and writes the first thousand, with EACH requests on a connection
+ *   load watch SUBSCRIBERS SECONDS                       changes one of them for all subscribers, again and again; not by HTTP
  *
  * Prints the same JSON as `roost bench --json`. The loop is closed: an answer makes room for the next request.
  *
@@ -20,10 +20,12 @@
 #define WATCHED 1 /* znode 0 is the first parent */
 #define SESSION_MS 40000
 #define OPENED_AT_ONCE 100
-#define EACH 8 /* requests that share a connection, except that HTTP/1.1 has one at a time */
+#define EACH 8 /* requests that share a connection by default, except that HTTP/1.1 has one at a time */
 #define FILL_OUTSTANDING 100
 #define UNDERWAY_MAX 1024 /* on one connection */
 #define ANSWERED UINT64_MAX
+#define STATUS_200 0x88 /* in HPACK's static table */
+#define CLOSE_SESSION (-11)
 #define STEPS 6000000 /* of 10 µs: latencies up to a minute */
 
 enum op { CREATE = 1, READ = 4, WRITE = 5, SUBSCRIBE };
@@ -77,6 +79,21 @@ static char *put_http_request(char *at, enum op op, const char *path) {
     return put_bytes(at, payload, SIZE);
 }
 
+static char *put_http2_request(char *at, uint32_t number, enum op op, const char *path) {
+    uint32_t stream = 2 * number + 1;
+    char target[96], head[128];
+    size_t length = (size_t)sprintf(target, "/v1/znodes%s%s", path, op == READ ? "?raw=true" : "");
+
+    /* The method, http, the path and the authority. */
+    char *end = op == READ ? put(head, 0x82, 1) : put_bytes(head, "\x02\x03PUT", 5);
+    end = put_bytes(put(put_bytes(end, "\x86\x04", 2), length, 1), target, length);
+    end = put_bytes(end, "\x01\x05roost", 7);
+
+    at = put_frame_head(at, (size_t)(end - head), HEADERS, END_HEADERS | (op == READ ? END_STREAM : 0), stream);
+    at = put_bytes(at, head, (size_t)(end - head));
+    return op == READ ? at : put_bytes(put_frame_head(at, SIZE, DATA, END_STREAM, stream), payload, SIZE);
+}
+
 /* Puts a request into `out`. */
 static void ask(struct connection *c, enum op op, long znode, uint64_t since_us) {
     char path[64];
@@ -85,6 +102,8 @@ static void ask(struct connection *c, enum op op, long znode, uint64_t since_us)
     c->since_us[c->asked % UNDERWAY_MAX] = since_us;
     if (is_http) {
         out_end = put_http_request(out_end, op, path);
+    } else if (is_http2) {
+        out_end = put_http2_request(out_end, c->asked, op, path);
     } else {
         out_end = (is_etcd ? put_etcd_request : put_zookeeper_request)(out_end, c->asked, op, path, (size_t)length);
     }
@@ -128,6 +147,15 @@ static void take_etcd_frame(struct connection *c, const char *frame, size_t size
     *since_us = ANSWERED;
 }
 
+static void take_http2_frame(struct connection *c, const char *frame) {
+    uint64_t *since_us = &c->since_us[take(frame + 5, 4) / 2 % UNDERWAY_MAX];
+    int is_refusal = frame[3] == RST_STREAM || (frame[3] == HEADERS && take(frame + 9, 1) != STATUS_200);
+    int is_last = (frame[3] == HEADERS || frame[3] == DATA) && frame[4] & END_STREAM;
+    if ((!is_refusal && !is_last) || *since_us == ANSWERED) return;
+    note(*since_us, is_refusal);
+    *since_us = ANSWERED;
+}
+
 /* Takes the response to the connection's only request. Returns 0 if a part of it has yet to arrive, and otherwise 1. */
 static long take_http_response(struct connection *c) {
     static const char LENGTH[] = "\r\ncontent-length:", OK[] = "HTTP/1.1 200";
@@ -152,12 +180,14 @@ static long hear(struct connection *c) {
     if (is_http) return take_http_response(c);
 
     long before = awaited;
-    size_t at = 0, head = is_etcd ? 9 : 4;
+    size_t at = 0, head = is_etcd || is_http2 ? 9 : 4;
     while (c->received - at >= head) {
-        size_t size = head + take(c->in + at, is_etcd ? 3 : 4);
+        size_t size = head + take(c->in + at, is_etcd || is_http2 ? 3 : 4);
         if (c->received - at < size) break;
         if (is_etcd) {
             take_etcd_frame(c, c->in + at, size);
+        } else if (is_http2) {
+            take_http2_frame(c, c->in + at);
         } else {
             take_zookeeper_reply(c, c->in + at);
         }
@@ -182,12 +212,24 @@ static void open_all(int wanted) {
         if (epoll_ctl(poller, EPOLL_CTL_ADD, c->fd, &event)) die("epoll_ctl");
         if (is_http) continue;
 
-        out_end = is_etcd ? put_http2(out) : put_session(out, SESSION_MS, 0, password);
+        out_end = is_etcd || is_http2 ? put_http2(out) : put_session(out, SESSION_MS, 0, password);
         flush_out(c);
-        if (is_etcd || (count + 1 < wanted && (count + 1) % OPENED_AT_ONCE)) continue;
+        if (is_etcd || is_http2 || (count + 1 < wanted && (count + 1) % OPENED_AT_ONCE)) continue;
         for (; greeted <= count; greeted++)
             if (recv(all[greeted].fd, frame, 41, MSG_WAITALL) != 41) die("no session");
     }
+}
+
+/* Closes ZooKeeper's sessions, which would otherwise expire during a later load. */
+static void close_sessions(void) {
+    char reply[64];
+    if (is_etcd || is_http || is_http2) return;
+
+    for (int n = 0; n < count; n++) {
+        out_end = put(put(put(out, 8, 4), all[n].asked, 4), (uint32_t)CLOSE_SESSION, 4);
+        flush_out(&all[n]);
+    }
+    for (int n = 0; n < count; n++) recv(all[n].fd, reply, sizeof reply, 0);
 }
 
 /* Hears answers until none is awaited. Each one makes room for a request of `next`. */
@@ -262,10 +304,14 @@ int main(int words, char **args) {
         open_all(1); /* one session, so that parents come first */
         begin("0");
         run(FILL_OUTSTANDING, create_next);
-    } else if (words == 5 && !strcmp(load, "mixed")) {
+    } else if ((words == 5 || words == 6) && !strcmp(load, "mixed")) {
         int outstanding = atoi(args[3]);
         read_percent = atoi(args[2]);
-        int each = is_http ? 1 : EACH;
+        int each = words == 6 ? atoi(args[5]) : is_http ? 1 : EACH;
+        if (each < 1 || (is_http && each > 1)) {
+            fprintf(stderr, "load: EACH must be at least 1, and exactly 1 for HTTP/1.1\n");
+            return 2;
+        }
         open_all(outstanding > each * servers_count ? outstanding / each : servers_count);
         begin(args[4]);
         run(outstanding, read_or_write);
@@ -279,5 +325,6 @@ int main(int words, char **args) {
            "\"errors\": {\"refused\": %ld}}\n",
            measured, (double)measured * 1e6 / (double)(now_us() - began_us), load, percentile_us(0.5),
            percentile_us(0.99), percentile_us(1), refused);
+    close_sessions();
     return 0;
 }

@@ -10,15 +10,17 @@
 Requires an otherwise idle machine, Java, Maven, etcd, util-linux and a C compiler. Use a current
 etcd, because Debian's is several releases behind. On two cores, the sections take about an hour:
 
-    deploy       Providers that are all replaced while consumers watch.
-    drains       The same, but each provider drains first.
-    throughput   Reads and writes.
-    storms       Clients that all connect and register at once.
-    propagation  Notifications, and stale reads at followers.
-    large        A larger deployment.
-    growth       roost's memory over many deployments.
-    failover     The pause in writes when the leader is killed, shuts down or hangs.
-    memory       The memory for a large state.
+    throughput      Reads and writes.
+    propagation     Notifications, and stale reads at followers.
+    deploy          Providers that are all replaced while consumers watch.
+    storms          Clients that all connect and register at once.
+    drains          A deployment in which each provider drains first.
+    large           A larger deployment.
+    medium          The CPU time of a deployment between those two sizes.
+    failover        The pause in writes when the leader is killed, shuts down or hangs.
+    memory          The memory for a large state.
+    growth          roost's memory over many deployments.
+    drained-growth  The same with drains.
 
 Every run is appended to benchmarks/SECTION.jsonl as soon as it ends. Each section can be measured on
 its own, and its table says what it was measured with. benchmarks/README.md describes the method.
@@ -161,7 +163,7 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--dir", type=parse_path, help="where the servers' files go: its disk is what is measured")
     parser.add_argument("--minutes", type=float, default=math.inf, help="stop measuring after this time")
     parser.add_argument("--commit", help="the commit to build (default: HEAD), or that --binary was built from")
-    parser.add_argument("--binary", type=parse_path, metavar="PATH", help="a build of roost with the release profile")
+    parser.add_argument("--binary", type=parse_path, metavar="PATH", help="a build of roost with the dist profile")
     parser.add_argument("--etcd", type=parse_path, metavar="PATH", help="default: the first etcd on the PATH")
 
     args = parser.parse_args()

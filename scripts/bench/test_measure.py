@@ -9,16 +9,16 @@ import tempfile
 import unittest
 from unittest import mock
 
-from measurement import deployments, page, runner
+from measurement import deployments, page, runner, storms, throughput
 from measurement.deployments import READING_DATA, READING_NAMES, Deployments, DrainedDeployments, LargeDeployments
 from measurement.results import OtherSetupError, Results, Run
-from measurement.storms import CURATOR, ROOST_CURATOR, Storms
-from measurement.systems import REAL_ETCD, ROOST_HTTP, ROOST_SECURED, ROOST_ZOOKEEPER, Bench
+from measurement.storms import CURATOR, ROOST_CURATOR, SECURED_CURATOR, Storms
+from measurement.systems import REAL_ETCD, ROOST_HTTP, ROOST_SECURED, ROOST_ZOOKEEPER, Bench, System
 from measurement.throughput import Throughput
 
 SETUP = {
     "commit": "c" * 40,
-    "profile": "release",
+    "profile": "dist",
     "roost": {"version": "0.9.0", "sha256": "9"},
     "zookeeper": "3.9.0",
     "java": "17",
@@ -89,9 +89,9 @@ class Running(WithResults):
         self.resume()
 
         systems = [call.args[2] for call in self.measure.call_args_list]
-        self.assertEqual(systems[::4], [ROOST_HTTP, ROOST_SECURED, ROOST_CURATOR, CURATOR, ROOST_HTTP])
+        self.assertEqual(systems[::5], [ROOST_HTTP, ROOST_SECURED, ROOST_CURATOR, CURATOR, SECURED_CURATOR])
         self.assertEqual(systems.count(CURATOR), 5)
-        self.assertEqual(self.warm_up.call_count, 4)
+        self.assertEqual(self.warm_up.call_count, 5)
 
     def test_the_warm_up_continues_while_the_jvm_compiles(self):
         self.finish(Storms, skipped=[RUN])
@@ -134,6 +134,52 @@ class Running(WithResults):
         self.warm_up.assert_not_called()
 
 
+class Fairness(WithResults):
+    def test_clusters_are_only_reused_if_all_columns_have_been_through_the_same_sections(self) -> None:
+        bench = Bench(self.out, self.out)
+        self.enterContext(mock.patch.object(bench, "new_cluster", lambda _: contextlib.nullcontext(object())))
+
+        def begin(*systems: System) -> list[object]:
+            bench.begin_section([system.name for system in systems])
+            return [bench.cluster(system) for system in systems]
+
+        first = begin(ROOST_HTTP, ROOST_ZOOKEEPER, REAL_ETCD)
+        self.assertEqual(len(set(first)), 3)
+        self.assertEqual(begin(ROOST_HTTP, ROOST_ZOOKEEPER), first[:2])
+        self.assertFalse(set(begin(ROOST_HTTP, REAL_ETCD)) & set(first))
+
+    def test_every_system_gets_the_same_loads_and_a_single_client_uses_a_follower(self) -> None:
+        report = {"ops": 1, "ops_per_s": 1, "errors": {}, "latencies": [["mixed", {"p50_us": 1}]]}
+        generator = self.enterContext(mock.patch.object(throughput, "run_generator", return_value=report))
+        self.enterContext(mock.patch.object(throughput, "find_addresses", return_value=["a", "b", "leader"]))
+        self.enterContext(mock.patch.object(throughput, "find_leader", return_value=3))
+        bench = mock.Mock(**{"cluster.return_value.pids": []})
+
+        for system in throughput.SYSTEMS:
+            generator.reset_mock()
+            throughput.measure_requests(bench, system, load_s=3, pipelined_s=2)
+
+            pipelined = "http2" if system == ROOST_HTTP else system.protocol
+            expected = [
+                (system.protocol, ["a"], "mixed", 0, 1, 1, 1),
+                (system.protocol, ["a", "b", "leader"], "mixed", 0, 256, 3, 1),
+                (pipelined, ["a", "b", "leader"], "mixed", 0, 256, 2, 8),
+            ]
+            self.assertEqual([call.args[1:] for call in generator.call_args_list[3:]], expected)
+
+    def test_a_storm_waits_if_it_would_meet_the_expiry_of_an_earlier_one(self) -> None:
+        section = self.start()
+        clock = self.enterContext(mock.patch.object(storms.time, "monotonic", return_value=101))
+        section.record_storm(CURATOR, began=100)
+
+        self.assertEqual(section.rest_s(ROOST_HTTP), 0)
+        self.assertEqual(section.rest_s(CURATOR), 17)
+        clock.return_value = 110
+        self.assertEqual(section.rest_s(ROOST_HTTP), 8)
+        clock.return_value = 120
+        self.assertEqual(section.rest_s(CURATOR), 0)
+
+
 class Rendering(WithResults):
     def test_only_the_table_and_its_caption_are_replaced(self):
         self.finish(Storms)
@@ -161,12 +207,12 @@ class Rendering(WithResults):
         self.assertIn("Ratio to ZooKeeper 3.9.0 | 0.50 (0.50 to 5.00) |", self.rendered())
 
     def test_each_section_is_marked_with_its_own_version_rounds_and_load(self):
-        self.finish(Throughput, sizes={"rounds": 3, "load_s": 1, "http": "HTTP/2"})
+        self.finish(Throughput, sizes={"rounds": 3, "load_s": 1, "pipelined_s": 7})
         self.finish(Deployments, **OTHER_BINARY)
 
         for name in (page.PAGE, page.README):
             self.assertIn("roost 0.10.0, in 5 rounds", self.rendered(name))
-            self.assertRegex(self.rendered(name), r"roost 0\.9\.0, in 3 rounds.* of 1 s.* HTTP/2\.")
+            self.assertRegex(self.rendered(name), r"roost 0\.9\.0, in 3 rounds.* from 1 s.* from 7 s.* HTTP/2\.")
         self.assertIn(f"| {Storms.TITLE} |\n|---|\n| {page.NOT_MEASURED} |\n", self.rendered())
 
     def test_the_readme_has_five_rows_with_the_same_client_on_both_servers(self):
@@ -192,6 +238,22 @@ class Rendering(WithResults):
 
         self.assertIn("| Replacing 6,000 providers under 4,000 consumers (s) | HTTP: 11.0", self.rendered(page.COMPARED))
 
+    def test_a_secured_roost_is_only_compared_with_the_secured_peer(self) -> None:
+        times = {ROOST_HTTP.name: 4, ROOST_SECURED.name: 6, CURATOR.name: 2, SECURED_CURATOR.name: 3}
+        self.finish(Storms, lambda run: {"time_s": times.get(run.system, 1)})
+
+        self.assertIn("Ratio to ZooKeeper 3.9.0 | 2.00 (2.00 to 2.00) | | 0.50", self.rendered())
+        self.assertIn("Ratio to ZooKeeper 3.9.0 with TLS and logins | | 2.00 (2.00 to 2.00) | | | |", self.rendered())
+        losses = self.rendered(page.COMPARED)
+        self.assertIn("| HTTP: 4.0 | ZooKeeper 3.9.0: 2.0 |", losses)
+        self.assertIn("| HTTP with TLS and logins: 6.0 | ZooKeeper 3.9.0 with TLS and logins: 3.0 |", losses)
+
+    def test_a_comparison_of_a_secured_roost_with_an_open_peer_says_so(self) -> None:
+        self.finish(LargeDeployments, lambda run: {"time_s": 3 if run.system == ROOST_SECURED.name else 1})
+
+        self.assertIn("| 1.00 (1.00 to 1.00) | 3.00 (3.00 to 3.00), against a peer without TLS |", self.rendered())
+        self.assertIn("logins: 3.0 | ZooKeeper 3.9.0, reading names, without TLS: 1.0 |", self.rendered(page.COMPARED))
+
     def test_the_readme_shows_the_failures_of_every_system_and_unfinished_runs(self):
         def figures_of(run):
             phase = {"is_complete": True, "server_cpu_ms": 1, "server_memory_mib": 1, "left_to_expire": 0}
@@ -206,7 +268,7 @@ class Rendering(WithResults):
         self.assertIn(f"| 1.5 ({failures}) | 3.0 ({failures}) |", self.rendered(page.README))
         self.assertIn(f"| 4.0 ({failures}, unfinished runs: 1) |", self.rendered(page.README))
         self.assertIn("Ratio to ZooKeeper 3.9.0, reading names and data | no result |", self.rendered())
-        self.assertIn("| HTTP: 3.0; HTTP with TLS and logins: 3.0;", self.rendered(page.COMPARED))
+        self.assertIn("| HTTP: 3.0; ZooKeeper clients reading names: 3.0;", self.rendered(page.COMPARED))
         self.assertIn("and data: 3.0 | ZooKeeper 3.9.0, reading names: 1.5 |", self.rendered(page.COMPARED))
 
 

@@ -1,5 +1,5 @@
 /*
- * The parts of load.c that know ZooKeeper's protocol and gRPC, the servers and the clock.
+ * The parts of load.c that know ZooKeeper's protocol and HTTP/2, the servers and the clock.
  */
 #include <arpa/inet.h>
 #include <netinet/in.h>
@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 static struct sockaddr_in servers[16];
-static int servers_count, is_etcd, is_http;
+static int servers_count, is_etcd, is_http, is_http2;
 
 static void die(const char *what) {
     perror(what);
@@ -31,6 +31,7 @@ static int find_servers(void) {
     char *list = getenv("BENCH_SERVERS"), *protocol = getenv("BENCH_PROTOCOL");
     is_etcd = protocol && !strcmp(protocol, "etcd");
     is_http = protocol && !strcmp(protocol, "http");
+    is_http2 = protocol && !strcmp(protocol, "http2");
     list = list ? strdup(list) : NULL;
     for (char *address = list ? strtok(list, ",") : NULL; address && servers_count < 16; address = strtok(NULL, ",")) {
         char *port = strrchr(address, ':');
@@ -66,7 +67,7 @@ static char *put_session(char *at, int timeout_ms, uint64_t session, const char 
     return put(put_bytes(at, password, 16), 0, 1); /* not for reads only */
 }
 
-enum frame { DATA = 0, HEADERS = 1, SETTINGS = 4, WINDOW_UPDATE = 8 };
+enum frame { DATA = 0, HEADERS = 1, RST_STREAM = 3, SETTINGS = 4, WINDOW_UPDATE = 8 };
 enum flag { ACK = 1, END_STREAM = 1, END_HEADERS = 4 };
 
 static char *put_frame_head(char *at, size_t size, enum frame type, int flags, uint32_t stream) {

@@ -8,13 +8,16 @@ import deploy
 
 from .results import Figures
 from .section import ROUNDS, Section, Sizes
-from .systems import ROOST, ROOST_HTTP, ROOST_SECURED, ZOOKEEPER, Bench, System
+from .systems import ROOST, ROOST_HTTP, ROOST_SECURED, SECURED_ZOOKEEPER, ZOOKEEPER, Bench, System
 from .tables import Metric, Table
 
 ROOST_READING_NAMES = System(ROOST, "zookeeper", "roost, ZooKeeper clients reading names")
 ROOST_READING_DATA = System(ROOST, "curator", "roost, ZooKeeper clients reading names and data")
 READING_NAMES = System(ZOOKEEPER, "zookeeper", "ZooKeeper {zookeeper}, reading names")
 READING_DATA = System(ZOOKEEPER, "curator", "ZooKeeper {zookeeper}, reading names and data")
+SECURED_READING_DATA = System(
+    SECURED_ZOOKEEPER, "curator", "ZooKeeper {zookeeper} with TLS and logins, reading names and data"
+)
 
 # How long the servers take to expire a client: its session timeout, and a tick of ZooKeeper.
 EXPIRY_S = 15 + 2
@@ -63,11 +66,19 @@ class Deployments(Section):
     NAME = "deploy"
     TITLE = "Mass deployment"
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {
-        TEST: (ROOST_HTTP, ROOST_SECURED, ROOST_READING_NAMES, ROOST_READING_DATA, READING_NAMES, READING_DATA)
+        TEST: (
+            ROOST_HTTP,
+            ROOST_SECURED,
+            ROOST_READING_NAMES,
+            ROOST_READING_DATA,
+            READING_NAMES,
+            READING_DATA,
+            SECURED_READING_DATA,
+        )
     }
     METRICS: tuple[Metric, ...] = (
         TIME,
-        Metric("CPU time of the servers in a deployment (s)", TEST, "cpu_s", 1),
+        Metric("CPU time of the servers in a deployment (s)", TEST, "cpu_s", 1, has_ratios=True),
         START,
         Metric("CPU time of the servers while those clients start (s)", TEST, "start_cpu_s", 1),
         MEMORY,
@@ -140,6 +151,22 @@ class LargeDeployments(Deployments):
     )
     FULL: ClassVar[Sizes] = Deployments.FULL | {"providers": 6_000, "consumers": 4_000, "idle_s": 0}
     QUICK: ClassVar[Sizes] = Deployments.QUICK | {"providers": 120, "consumers": 40, "idle_s": 0}
+
+
+class MediumDeployments(Deployments):
+    """The cost of a deployment between the other two sizes, against ZooKeeper's cheapest consumers."""
+
+    NAME = "medium"
+    TITLE = "Medium deployment"
+    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {TEST: (ROOST_HTTP, READING_NAMES)}
+    METRICS = (
+        TIME,
+        Metric("CPU time of the servers to replace {providers:,} providers (s)", TEST, "cpu_s", 1, has_ratios=True),
+        Metric("Failed requests in all medium deployments", TEST, "failed", is_total=True),
+        Metric("Lost sessions in all medium deployments", TEST, "lost_sessions", is_total=True),
+    )
+    FULL: ClassVar[Sizes] = Deployments.FULL | {"providers": 3_600, "consumers": 2_400, "idle_s": 0}
+    QUICK: ClassVar[Sizes] = Deployments.QUICK | {"providers": 90, "consumers": 30, "idle_s": 0}
 
 
 def capacity_table(section: Section) -> Table:

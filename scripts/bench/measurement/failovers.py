@@ -5,7 +5,6 @@
 import contextlib
 import http.client
 import io
-import json
 import tempfile
 import time
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from typing import Any, ClassVar
 import failover
 from failover import ensemble  # type: ignore[attr-defined]
 
+from .leaders import call_etcd, is_etcd_leader
 from .library_failover import connect_to_leader
 from .results import Figures
 from .section import ROUNDS, Section, Sizes
@@ -31,18 +31,6 @@ FAULTS = {"stopped": "shuts down gracefully", "killed": "is killed", "silent": "
 # only after 7 s. The client gives up much sooner, so that the pause shows the election instead.
 ETCD_REQUEST_TIMEOUT_S = 0.2
 RETRY_DELAY_S = 0.002
-
-
-def call_etcd(connection: http.client.HTTPConnection, path: str, body: object) -> Any:
-    """Returns the response of etcd's JSON gateway, or None if the request fails."""
-    try:
-        connection.request("POST", path, json.dumps(body))
-        response = connection.getresponse()
-        content = response.read()
-    except (OSError, http.client.HTTPException):
-        connection.close()
-        return None
-    return json.loads(content) if response.status == 200 else None
 
 
 class EtcdClient:
@@ -75,9 +63,8 @@ class EtcdEnsemble(ensemble.Etcd):  # type: ignore[misc]
         """Returns the number of the server that leads, or 0 if none does."""
         for server in ensemble.SERVERS:
             with contextlib.closing(EtcdClient([self.client_ports[server]])) as client:
-                status = call_etcd(client.connection, "/v3/maintenance/status", {})
-            if status and status.get("leader") == status["header"]["member_id"]:
-                return int(server)
+                if is_etcd_leader(client.connection):
+                    return int(server)
         return 0
 
 

@@ -39,15 +39,17 @@ class MemoryGrowth(Section):
     NAME = "growth"
     TITLE = "Deployments so far"
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {NAME: (ROOST_HTTP,)}
-    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 240, "per_row": 20}
+    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 90, "per_row": 15}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 30, "consumers": 10, "deployments": 6, "per_row": 2}
     USES_WARM_CLUSTERS = False
     RUN_TIMEOUT_S = 3_600
+    # Further options for `roost bench deploy`.
+    OPTIONS: tuple[str, ...] = ()
 
     def measure(self, bench: Bench, test: str, system: System) -> Figures:
         deployment = dataclasses.replace(
             bench.deployment(system),
-            options=[f"--consumers={self.sizes['consumers']}"],
+            options=[f"--consumers={self.sizes['consumers']}", *self.OPTIONS],
             providers=self.sizes["providers"],
             deployments=self.sizes["deployments"] // len(SERVICE_SIZES),
             rest_s=0,
@@ -74,3 +76,12 @@ class MemoryGrowth(Section):
             replaced = last * self.sizes["providers"]
             table.append([f"{first + 1} to {last}", f"{replaced:,}", metric.cell(rounds[0]["mib"][first:last])])
         return table
+
+
+class DrainedMemoryGrowth(MemoryGrowth):
+    """The same with drains, which leave more in the histories."""
+
+    NAME = "drained-growth"
+    TITLE = "Deployments with drains so far"
+    FULL: ClassVar[Sizes] = MemoryGrowth.FULL | {"providers": 1_800, "deployments": 90, "per_row": 15}
+    OPTIONS = ("--drain",)

@@ -9,9 +9,9 @@ import re
 from collections.abc import Sequence
 
 from . import summary
-from .deployments import Deployments, DrainedDeployments, LargeDeployments, capacity_table
+from .deployments import Deployments, DrainedDeployments, LargeDeployments, MediumDeployments, capacity_table
 from .failovers import Failovers
-from .memory import MemoryGrowth, StateMemory
+from .memory import DrainedMemoryGrowth, MemoryGrowth, StateMemory
 from .propagation import Propagation
 from .results import Results
 from .section import Section
@@ -19,17 +19,20 @@ from .storms import Storms
 from .tables import Table
 from .throughput import Throughput
 
-# The sections, in the order in which they run.
+# The sections, in the order in which they run. One that needs only clusters of its predecessor finds
+# them warm. Memory comes last, because it depends least on an idle machine.
 SECTIONS: tuple[type[Section], ...] = (
-    Deployments,
-    DrainedDeployments,
     Throughput,
-    Storms,
     Propagation,
+    Deployments,
+    Storms,
+    DrainedDeployments,
     LargeDeployments,
-    MemoryGrowth,
+    MediumDeployments,
     Failovers,
     StateMemory,
+    MemoryGrowth,
+    DrainedMemoryGrowth,
 )
 
 # Paths in the repository. The raw results are not in docs, because roost embeds every file there.

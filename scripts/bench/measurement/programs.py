@@ -13,8 +13,8 @@ from partial_network.systems import Etcd, first_line
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 
-# The profile that `cargo install` builds.
-PROFILE = "release"
+# The profile of the packages, which the README recommends for real use.
+PROFILE = "dist"
 
 
 class SetupError(Exception):

@@ -35,7 +35,6 @@ def measure_notification(bench: Bench, system: System, subscribers: int, changes
 class Propagation(Section):
     NAME = "propagation"
     TITLE = "Propagation of a change"
-    # The subscribers come last, because the expiry of their sessions can disturb later runs.
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {
         STALE_READS: tuple(system for system in SYSTEMS if system.protocol == "zookeeper"),
         NOTIFICATION: tuple(system for system in SYSTEMS if system != ROOST_LINEARIZABLE),

@@ -35,14 +35,12 @@ class Runner:
         if not runs:
             return
         log(f"== {section.NAME}: {len(runs)} runs")
+        self.bench.begin_section(section.systems if section.USES_WARM_CLUSTERS else ())
 
         # All warm-ups come first, so that the runs of a round are close together.
-        was_cold = False
         for system in dict.fromkeys(section.systems[run.system] for run in runs):
             with self.guard(section, system, None):
-                was_cold |= self.warm_up(section, system)
-        if was_cold:
-            self.rest(section)
+                self.warm_up(section, system)
 
         for run in runs:
             self.run_one(section, run)
@@ -53,8 +51,8 @@ class Runner:
         for _ in range(ATTEMPTS_MAX):
             with self.guard(section, system, run):
                 # After a failure, the cluster is a new one.
-                if self.warm_up(section, system):
-                    self.rest(section)
+                self.warm_up(section, system)
+                self.rest(section, system)
                 self.measure(section, system, run)
 
             if section.results.figures(run):
@@ -83,17 +81,17 @@ class Runner:
             if isinstance(err, RunTimeout):
                 self.bench.close()
             elif section.USES_WARM_CLUSTERS:
-                self.bench.stop(system.cluster)
+                self.bench.stop(system.name)
 
-    def rest(self, section: Section) -> None:
-        time.sleep(section.rest_s())
+    def rest(self, section: Section, system: System) -> None:
+        time.sleep(section.rest_s(system))
         wait_until_idle(self.idle_timeout_s)
 
-    def warm_up(self, section: Section, system: System) -> bool:
-        """Repeats the section's load until the system is warm. Returns whether it needed that."""
-        warm_for = self.bench.warm_for.setdefault(system.cluster, set())
-        if not section.USES_WARM_CLUSTERS or (section.NAME, system.protocol) in warm_for:
-            return False
+    def warm_up(self, section: Section, system: System) -> None:
+        """Repeats the section's load until the system is warm."""
+        warm_for = self.bench.warm_for.setdefault(system.name, set())
+        if not section.USES_WARM_CLUSTERS or section.NAME in warm_for:
+            return
 
         pids = self.bench.cluster(system).pids
         deadline = time.monotonic() + section.sizes["warm_up_s"]
@@ -105,8 +103,8 @@ class Runner:
             share = compilers.share()
             log(f"{section.NAME}: warming up {system.name}: the compilers took {share:.0%}")
             if share <= jit.WARM_SHARE_MAX or time.monotonic() >= deadline:
-                warm_for.add((section.NAME, system.protocol))
-                return True
+                warm_for.add(section.NAME)
+                return
 
     def measure(self, section: Section, system: System, run: Run) -> None:
         compilers = jit.CompilerMeter(self.bench.cluster(system).pids if section.USES_WARM_CLUSTERS else [])
@@ -116,4 +114,3 @@ class Runner:
 
         shown = [f"{name}={value}" for name, value in figures.items() if not isinstance(value, list | dict)]
         log(f"{section.NAME}: {run}: {' '.join(shown)}")
-        self.rest(section)

@@ -13,6 +13,8 @@ Sizes = dict[str, Any]
 
 # How often the systems take turns.
 ROUNDS = 5
+# Marks a comparison of a secured roost with a system that is not secured.
+OPEN_PEER = "without TLS"
 
 
 class Section(abc.ABC):
@@ -50,8 +52,8 @@ class Section(abc.ABC):
         """Puts the load on a system once, without measuring it."""
         self.measure(bench, next(iter(self.TESTS)), system)
 
-    def rest_s(self) -> float:
-        """Returns for how long after a run its servers still have work to do."""
+    def rest_s(self, system: System) -> float:
+        """Returns how long the next run of `system` must wait for the work that earlier runs have left."""
         return 0
 
     def plan(self) -> list[Run]:
@@ -100,13 +102,26 @@ class Section(abc.ABC):
                 table += [self.ratio_row(metric, other) for other in self.TESTS[metric.test] if other.server != ROOST]
         return table
 
+    def peers(self, metric: Metric, system: System) -> list[System]:
+        """Returns the other systems with which a column of roost is compared.
+
+        A secured roost only meets an open peer that the table has no secured column for.
+        """
+        others = [other for other in self.TESTS[metric.test] if other.server != ROOST]
+        if not system.is_secure:
+            return [other for other in others if not other.is_secure]
+
+        secured = {(other.server, other.protocol) for other in others if other.is_secure}
+        return [other for other in others if other.is_secure or (other.server, other.protocol) not in secured]
+
     def ratio_row(self, metric: Metric, other: System) -> list[str]:
         """Compares `other` with roost under the same clients, and with roost's own API."""
         row = [f"↳ Ratio to {self.heading(other)}"]
         for system in self.systems.values():
             is_comparable = system.server == ROOST and system.protocol in ("http", other.protocol)
-            if is_comparable and system in self.TESTS[metric.test]:
-                row.append(ratio_cell(self.values(metric, system), self.values(metric, other)))
+            if is_comparable and system in self.TESTS[metric.test] and other in self.peers(metric, system):
+                cell = ratio_cell(self.values(metric, system), self.values(metric, other))
+                row.append(cell if system.is_secure == other.is_secure else f"{cell}, against a peer {OPEN_PEER}")
             else:
                 row.append("")
         return row
@@ -116,12 +131,15 @@ class Section(abc.ABC):
         values = {system: found for system in self.systems.values() if (found := self.values(metric, system))}
         costs = {system: metric.cost(found) for system, found in values.items()}
 
-        def describe(system: System) -> str:
-            return f"{self.heading(system).removeprefix('roost, ')}: {metric.format(metric.summarize(values[system]))}"
+        def describe(system: System, rival: System | None = None) -> str:
+            heading = self.heading(system).removeprefix("roost, ")
+            if rival and rival.is_secure and not system.is_secure:
+                heading += f", {OPEN_PEER}"
+            return f"{heading}: {metric.format(metric.summarize(values[system]))}"
 
         beaten: dict[str, list[str]] = {}
         for system, cost in costs.items():
-            winners = [describe(other) for other in costs if other.server != ROOST and costs[other] < cost]
+            winners = [describe(other, system) for other in self.peers(metric, system) if costs.get(other, cost) < cost]
             if system.server == ROOST and winners:
                 beaten.setdefault("; ".join(winners), []).append(describe(system))
         return [[metric.label.format(**self.sizes), "; ".join(own), others] for others, own in beaten.items()]

@@ -1,26 +1,17 @@
 """How often a ZooKeeper client at a follower misses a write that the leader has acknowledged."""
 
 import contextlib
-import http.client
 import time
 from collections.abc import Iterator
 
 from deploy import Cluster
 from shared_cluster.clients import ZooKeeperClient
 
+from .leaders import find_leader
+
 SESSION_S = 30
 PROBES_PER_FOLLOWER = 50
 PROBE_INTERVAL_S = 0.01
-
-
-def find_leader(cluster: Cluster) -> int:
-    with contextlib.closing(http.client.HTTPConnection(cluster.env["ROOST_CONTROL"])) as control:
-        control.request("GET", "/leader")
-        leader = int(control.getresponse().read())
-
-    if not leader:
-        raise RuntimeError("the servers have no leader")
-    return leader
 
 
 @contextlib.contextmanager

@@ -1,25 +1,23 @@
-"""The clusters that are measured. They keep running between runs, so that they stay warm."""
-
-# mypy: allow-untyped-calls
+"""The clusters that are measured. Each column of a table has its own, which stays warm between runs."""
 
 import contextlib
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Collection
 from dataclasses import dataclass
 
 import deploy
-from servers import Servers
 
 ROOST = "roost"
 SECURED = "secured roost"
 LINEARIZABLE = "linearizable roost"
 ZOOKEEPER = "zookeeper"
+SECURED_ZOOKEEPER = "secured zookeeper"
 ETCD = "etcd"
 
 
 @dataclass(frozen=True)
 class System:
-    """A cluster and the protocol of its clients, which together make a column of a table."""
+    """A kind of cluster and the protocol of its clients, which together make a column of a table."""
 
     cluster: str
     protocol: str
@@ -32,7 +30,11 @@ class System:
 
     @property
     def server(self) -> str:
-        return self.cluster if self.cluster in (ZOOKEEPER, ETCD) else ROOST
+        return {ZOOKEEPER: ZOOKEEPER, SECURED_ZOOKEEPER: ZOOKEEPER, ETCD: ETCD}.get(self.cluster, ROOST)
+
+    @property
+    def is_secure(self) -> bool:
+        return self.cluster in (SECURED, SECURED_ZOOKEEPER)
 
 
 ROOST_HTTP = System(ROOST, "http", "roost, HTTP")
@@ -53,8 +55,8 @@ class Bench:
         self.scratch = scratch
         self.clusters: dict[str, deploy.Cluster] = {}
         self.stacks: dict[str, contextlib.ExitStack] = {}
-        # For each running cluster, the sections and protocols for which it has been warmed up.
-        self.warm_for: dict[str, set[tuple[str, str]]] = {}
+        # For each running cluster, the sections for which it has been warmed up.
+        self.warm_for: dict[str, set[str]] = {}
 
     def deployment(self, system: System) -> deploy.Deployment:
         """Describes `system` to deploy.py."""
@@ -64,26 +66,30 @@ class Bench:
             binary=self.binary,
             generator=self.binary,
             options=[],
-            is_secure=system.cluster == SECURED,
+            is_secure=system.is_secure,
+            has_linearizable_reads=system.cluster == LINEARIZABLE,
             directory=self.scratch,
         )
 
-    @contextlib.contextmanager
-    def new_cluster(self, system: System) -> Iterator[deploy.Cluster]:
-        if system.cluster == LINEARIZABLE:
-            with Servers(ROOST, self.binary, self.scratch, options=["--linearizable-reads"]) as servers:
-                yield deploy.Ensemble(servers)
-            return
-
-        # One open roost cluster serves all protocols, and only the etcd API has to be turned on.
-        with deploy.start_cluster(self.deployment(ROOST_ETCD if system.cluster == ROOST else system)) as cluster:
-            yield cluster
+    def new_cluster(self, system: System) -> contextlib.AbstractContextManager[deploy.Cluster]:
+        return deploy.start_cluster(self.deployment(system))
 
     def cluster(self, system: System) -> deploy.Cluster:
-        if system.cluster not in self.clusters:
-            stack = self.stacks[system.cluster] = contextlib.ExitStack()
-            self.clusters[system.cluster] = stack.enter_context(self.new_cluster(system))
-        return self.clusters[system.cluster]
+        if system.name not in self.clusters:
+            stack = self.stacks[system.name] = contextlib.ExitStack()
+            self.clusters[system.name] = stack.enter_context(self.new_cluster(system))
+        return self.clusters[system.name]
+
+    def begin_section(self, names: Collection[str]) -> None:
+        """Leaves either all or none of the named clusters running, and stops the others.
+
+        Earlier loads change how fast a cluster is, so all columns of a table must have been through
+        the same sections.
+        """
+        kept = names if all(name in self.clusters for name in names) else ()
+        for name in list(self.stacks):
+            if name not in kept:
+                self.stop(name)
 
     def stop(self, name: str) -> None:
         self.clusters.pop(name, None)
