@@ -79,9 +79,9 @@ class MemoryGrowth(Section):
 
 
 class DrainedMemoryGrowth(MemoryGrowth):
-    """The same with drains, which leave more in the histories."""
+    """The same with drains. A node stores the result of each one for its idempotency key."""
 
     NAME = "drained-growth"
     TITLE = "Deployments with drains so far"
-    FULL: ClassVar[Sizes] = MemoryGrowth.FULL | {"providers": 1_800, "deployments": 90, "per_row": 15}
+    FULL: ClassVar[Sizes] = MemoryGrowth.FULL | {"providers": 1_800, "deployments": 120, "per_row": 20}
     OPTIONS = ("--drain",)

@@ -133,7 +133,7 @@ class Throughput(Section):
         Metric("A single client's read, at a follower (ms)", REQUESTS, "reader_ms", 2),
         Metric("Failed reads and writes in all runs", REQUESTS, "failed", is_total=True),
     )
-    FULL: ClassVar[Sizes] = {"rounds": ROUNDS, "load_s": 3, "pipelined_s": 2, "warm_up_s": 80}
+    FULL: ClassVar[Sizes] = {"rounds": ROUNDS, "load_s": 3, "pipelined_s": 2, "warm_up_s": 110}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "load_s": 1, "pipelined_s": 1, "warm_up_s": 0}
 
     def describe_load(self) -> str:
