@@ -116,7 +116,7 @@ class Secure(unittest.TestCase):
             client.add_auth("digest", "bob:wrong")
 
     def test_the_password_of_a_removed_user_gives_nobody_else_its_znodes(self) -> None:
-        for name, password in ("kim", "battery staple"), ("lee", "12345678"), ("pat", "code:987654"):
+        for name, password in ("kim", "battery staple"), ("lee", "12345678"), ("pat", "8032:987654"):
             self.roost("access", "user", name, "--password-file", "-", stdin=f"{password}\n")
             self.roost("access", "grant", "write", "/ann/**", "--to", f"user:{name}", "--name", name)
             owner = self.connect(auth_data=[("digest", f"{name}:{password}")])
@@ -128,16 +128,17 @@ class Secure(unittest.TestCase):
                 self.connect(auth_data=[("digest", "ann:correct horse")]).add_auth("digest", f"{name}:{password}")
             self.connect(auth_data=[("digest", "ann:correct horse")]).delete(f"/ann/{name}")
 
-    def test_only_an_administrator_can_tell_which_users_exist(self) -> None:
-        self.roost("access", "user", "max")
-        for name in "max", "nobody":
-            client = self.connect(auth_data=[("digest", "ann:correct horse")])
-            client.add_auth("digest", f"{name}:8032:4618276509121834517")
-            with self.assertRaises(AuthFailedError):
-                client.add_auth("digest", f"{name}:some password")
+    def test_a_user_can_add_the_identities_of_owners_that_are_not_users(self) -> None:
+        owners = ("hdfs-zkfcs", "some password"), ("legacy", "another one")
+        creator = self.connect(auth_data=[("digest", "ann:correct horse")])
+        for name, password in owners:
+            creator.create(f"/ann/{name}", b"private", acl=[make_digest_acl(name, password, all=True)], makepath=True)
+            self.addCleanup(creator.delete, f"/ann/{name}")
 
-        # A migration may need the identities of several owners.
-        self.connect(auth_data=[("digest", self.env["ROOST_AUTH"])]).add_auth("digest", "nobody:some password")
+        reader = self.connect(auth_data=[("digest", "ann:correct horse")])
+        for name, password in owners:
+            reader.add_auth("digest", f"{name}:{password}")
+            self.assertEqual(reader.get(f"/ann/{name}")[0], b"private")
 
     def test_permissions_and_users_end_at_once_also_for_open_connections(self):
         self.roost("access", "user", "eve", "--password-file", "-", stdin="battery staple\n")

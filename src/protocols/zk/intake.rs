@@ -6,7 +6,7 @@ use roost_cluster::node::Channel;
 use roost_core::access::{Right, USER_SCHEME};
 use roost_core::identity::{auth_packet_identities, decode_credentials, is_super};
 use roost_core::jute::{Auth, Ops, ReadOp, Request, Response, SetWatches2, WriteOp, errors};
-use roost_core::limits::{DATA_BYTES_MAX, PASSWORD_CHARS_MIN};
+use roost_core::limits::DATA_BYTES_MAX;
 use roost_core::types::{AclId, Code, Failure, Feature, Op};
 
 use super::ZkServer;
@@ -15,10 +15,6 @@ use super::pending::{ClaimedIdentity, PendingWork};
 use super::reads::requested_watch;
 use super::rearm::WatchRestorer;
 use super::writes::{self, ReplyKind};
-
-/// All but six in a million random 64-bit numbers have this many characters, and few passwords are
-/// such long numbers.
-const RANDOM_NUMBER_CHARS_MIN: usize = 15;
 
 /// Converts `request` to the work that is needed before it can be answered.
 pub(super) fn classify(server: &ZkServer, channel: &mut Channel, request: Request) -> PendingWork {
@@ -165,7 +161,7 @@ fn authenticate(server: &ZkServer, channel: &mut Channel, auth: &Auth) -> Pendin
     // Grant nothing until the request has passed the throttle on password guesses.
     let claimed = if is_super(&identities) {
         ClaimedIdentity::Checked { name, proved: Some((identities, Response::Empty)) }
-    } else if is_acl_only(server, channel, &name, &password) {
+    } else if is_acl_only(server, channel, &name, &identities) {
         ClaimedIdentity::AclOnly { name, password, identities }
     } else {
         ClaimedIdentity::Password { name, password, identities }
@@ -187,29 +183,17 @@ fn password_to_verify(server: &ZkServer, auth: &Auth) -> Option<(String, String)
 /// Returns whether a client may add these credentials as an identity for ACLs, although they are
 /// not a login.
 ///
-/// The password of a removed user still matches the ACLs that it created, so credentials that could
-/// be a login must be valid. The outcome must not reveal which users exist either. Administrators
-/// are exempt, because they can list the users, and create any of them again.
-fn is_acl_only(server: &ZkServer, channel: &Channel, name: &str, password: &str) -> bool {
+/// The password of a removed user still matches the ACLs that it created, so it has to be a valid
+/// login. Administrators are exempt, because they can create that user again.
+fn is_acl_only(server: &ZkServer, channel: &Channel, name: &str, identities: &[AclId]) -> bool {
     let root = server.node.local();
     let authority = channel.authority();
-    if !root.access().is_authenticated(authority) {
+    if !root.access().is_authenticated(authority) || is_login_name(server, name) {
         return false;
     }
 
-    let is_administrator = root.may(authority, "/", Right::Administer);
-    if is_administrator { !is_login_name(server, name) } else { is_fencing_secret(password) }
-}
-
-/// Returns whether `password` ends in the random number of a fencing identity. YARN appends one to
-/// its address as configured, which may lack a port or contain further colons. A shorter number
-/// only counts after a port, or if it cannot be a user's password.
-fn is_fencing_secret(password: &str) -> bool {
-    let (port, number) = password.rsplit_once(':').unwrap_or(("", password));
-    let is_unlike_a_password = number.len() >= RANDOM_NUMBER_CHARS_MIN
-        || port.parse::<u16>().is_ok()
-        || password.len() < PASSWORD_CHARS_MIN;
-    number.parse::<i64>().is_ok() && is_unlike_a_password
+    root.may(authority, "/", Right::Administer)
+        || !identities.iter().any(|digest| root.has_acl_of_login(name, digest))
 }
 
 /// Returns whether `name` is that of a user or of the superuser.

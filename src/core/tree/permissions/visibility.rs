@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::access::USER_SCHEME;
 use crate::identity::{guest, matches_authority, may_subscribe_to_all, superuser};
 use crate::policy::{Pattern, policies_denying_subscribe};
 use crate::tree::Tree;
@@ -64,6 +65,15 @@ impl Tree {
         let networks = networks.filter(|network| matches_authority(network, authority));
         let identities = authority.iter().filter(|id| readers.contains_key(*id) || **id == guest());
         identities.chain(networks).cloned().collect()
+    }
+
+    /// Returns whether an access control list names both `digest` and the user `name`, as
+    /// `CREATOR_ALL_ACL` does after a login with a password. Takes O(entries of distinct lists).
+    pub fn has_acl_of_login(&self, name: &str, digest: &AclId) -> bool {
+        let user = AclId::new(USER_SCHEME, name);
+        self.store.acls().lists.keys().any(|list| {
+            [digest, &user].into_iter().all(|id| list.iter().any(|rule| rule.id == *id))
+        })
     }
 }
 
