@@ -110,6 +110,10 @@ export class Feed extends Subscription {
     return this.#mayGrow && !this.#isRefused && this.registry.key === key && canShare(this.#watches, this.#urlBytes, targets);
   }
 
+  isAwaited() {
+    return this.#all.some(({ hasState }) => !hasState);
+  }
+
   acceptsStale() {
     return this.#allowsStale && this.#isNew;
   }

@@ -237,6 +237,10 @@ class Feed extends Subscription {
     await super.serve();
   }
 
+  isAwaited() {
+    return this.withoutList().length > 0;
+  }
+
   acceptsStale() {
     return this.allowsStale && this.withoutList().length > 0;
   }

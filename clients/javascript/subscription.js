@@ -28,6 +28,7 @@ class SlowSnapshot extends Error {}
  * A stream that keeps the states of its subscribers up to date. A subclass has these methods:
  *
  * - `request()` returns the `method`, the `url`, and any `body` and `headers` for the current subscribers.
+ * - `isAwaited()` returns whether a subscriber still waits for its first state.
  * - `acceptsStale()` returns whether a subscriber has no state yet, and may start from a stale one.
  * - `take(name, data)` handles an event, and throws if the response is of no further use.
  * - `reached(position)` notes that all changes up to a zxid have arrived.
@@ -160,6 +161,8 @@ export class Subscription extends Stream {
         // Nodes that do not name their cluster wait in silence for a position from another one.
         timeout: this.#isOldCluster ? ANSWER_MS : OPEN_MS,
         stagger: acceptsStale ? SEARCH_MS / Math.max(this.registry.endpoints.length - 1, 2) : ANSWER_MS,
+        // The stream stays with the cluster that it reaches, and the name may have moved to another one.
+        patientUntil: this.isAwaited() ? -Infinity : Infinity,
         firstRoute: node && new Connection(node),
         needsQuorum: !acceptsStale,
         onProblem: error => this.noteProblem(error) || fallsBack(error),

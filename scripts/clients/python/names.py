@@ -425,8 +425,14 @@ class ReplacedCluster(NamesTest):
             self.assertIn("stat", stranger.ask("GET", f"/v1/znodes/written-{kind}"), kind)
 
     def test_clients_that_reconnect_do_not_return_to_the_old_cluster(self):
+        self.check_reconnects(PROGRAMS, 0.15)
+
+    def test_consumers_that_reconnect_wait_for_a_slow_name_server(self):
+        self.check_reconnects(CONSUMERS, 1)
+
+    def check_reconnects(self, kinds, delay_s):
         clients = []
-        for kind in PROGRAMS:
+        for kind in kinds:
             old = self.serve(Address(f"local.{kind}.test"))
             new = self.serve(Address(old.name, address=("127.0.0.2", old.server_address[1])))
             new.lead_to(STRANGER)
@@ -438,7 +444,7 @@ class ReplacedCluster(NamesTest):
             wait_for(lambda: b" /v1/" in client.old.received + client.new.received, "a request")
             self.assertNotIn(b" /v1/", client.old.received)
 
-        self.move("local", "127.0.0.2")
+        self.move("local", "127.0.0.2", delay_s)
         for client in clients:
             client.old.lead_to("10.0.0.1")
         self.check_each(clients, check)

@@ -34,6 +34,8 @@ pub(super) struct Call {
     pub(super) wait: Duration,
     /// Whether the call starts a subscription, which keeps trying although connections are refused.
     pub(super) is_subscription: bool,
+    /// Whether the call replaces the lost connection of a stream.
+    pub(super) is_reconnect: bool,
 }
 
 impl Call {
@@ -59,6 +61,7 @@ impl Call {
             retry_policy: repeat,
             wait: Duration::ZERO,
             is_subscription: false,
+            is_reconnect: false,
         };
         let key =
             (repeat == RetryPolicy::KeyedWrite).then(|| format!("{:032x}", rand::random::<u128>()));

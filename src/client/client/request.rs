@@ -433,10 +433,11 @@ impl Client {
     }
 
     /// Returns how long `call` waits for the name server. A session or a lock of this process
-    /// already ties a write to its cluster.
+    /// already ties a write to its cluster. A stream that reconnects can afford to wait, because
+    /// its caller has a state, and it stays with the cluster that it reaches.
     fn lookup_share(&self, call: &Call) -> LookupShare {
         let is_tied = self.token.is_some() || self.lock_status.is_some();
-        if is_tied || call.retry_policy == RetryPolicy::Read {
+        if is_tied || call.retry_policy == RetryPolicy::Read && !call.is_reconnect {
             LookupShare::SHORT
         } else {
             LookupShare::LONG

@@ -357,7 +357,8 @@ impl<E> Stream<E> {
     /// Requests the stream with the client's read consistency.
     fn request(&self) -> StreamRequest {
         let client = self.client.clone();
-        let call = self.call.clone().header("Last-Event-ID", self.since);
+        let call = Call { is_reconnect: self.disconnected_at.is_some(), ..self.call.clone() };
+        let call = call.header("Last-Event-ID", self.since);
         let call = call.header("Roost-Cluster", self.cluster.as_ref());
 
         Box::pin(async move {

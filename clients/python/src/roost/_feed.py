@@ -101,6 +101,9 @@ class Feed(Subscription):
         # A watch that joins meanwhile waits for the next request.
         return not self._readers
 
+    def _is_awaited(self) -> bool:
+        return any(watch.awaits_refresh or not watch.has_state for watch in self._all())
+
     def _accepts_stale(self) -> bool:
         return self._allows_stale and self._is_new
 

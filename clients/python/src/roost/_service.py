@@ -348,6 +348,9 @@ class _Feed(Subscription):
     def _without_list(self) -> list[Service]:
         return [service for service in self._services if not service._answered.is_set()]
 
+    def _is_awaited(self) -> bool:
+        return any(service._awaits_refresh or not service._answered.is_set() for service in self._services)
+
     def _accepts_stale(self) -> bool:
         return self._allows_stale and bool(self._without_list())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any, cast
 
 from . import _stream
@@ -112,6 +113,10 @@ class Subscription(Stream):
         """Opens the stream. Returns `None` if a node has no quorum, and a stale state would do."""
         self._is_outdated = False
         request = self._request()
+        if not self._is_awaited():
+            # The stream stays with the cluster that it reaches, and the name may have moved to another one.
+            request = request._replace(patient_until=math.inf)
+
         accepts_stale = self._accepts_stale()
         may_fall_back = accepts_stale and not self._is_fallback
 
@@ -173,6 +178,10 @@ class Subscription(Stream):
 
     def _request(self) -> Request:
         """Returns the request for the current subscribers."""
+        raise NotImplementedError
+
+    def _is_awaited(self) -> bool:
+        """Returns whether a subscriber still waits for its first state in this process."""
         raise NotImplementedError
 
     def _accepts_stale(self) -> bool:
