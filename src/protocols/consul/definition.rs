@@ -480,8 +480,10 @@ fn resolve_probe(
 
     // With `prefer-agent-address`, Spring sends no address, and builds the URL of its check from
     // its host name and port. Only its own machine may know that name, so it is never resolved.
-    let is_name = target_host.parse::<IpAddr>().is_err();
-    let is_own_name = is_http && is_name && host_and_port.is_some() && host == context.node;
+    // The name of a cluster member is different: the leader can resolve it, and has to.
+    let is_other_name =
+        target_host.parse::<IpAddr>().is_err() && !target_host.eq_ignore_ascii_case(host);
+    let is_own_name = is_http && is_other_name && host_and_port.is_some() && host == context.node;
     let checked_host = if is_own_name { "localhost" } else { &target_host };
 
     let probe_addr = addr(&probed_host(kind, target, checked_host, host, context)?, port);
@@ -641,6 +643,22 @@ mod tests {
 
         let elsewhere = json!({"Name": "web", "Port": 80, "Address": "10.0.0.8", "Check": check});
         assert!(parse(elsewhere).unwrap_err().contains("may only target"));
+    }
+
+    #[test]
+    fn a_client_on_a_member_can_name_that_member_in_its_check() {
+        let context = CheckContext {
+            client: "127.0.0.1".parse().unwrap(),
+            node: "node1.example",
+            may_probe: &|ip: IpAddr| !ip.is_loopback(),
+            resolves_names: true,
+            ttl_ms_max: 600_000,
+        };
+        let url = "http://node1.example:8081/health";
+        let body = json!({"Name": "web", "Port": 80, "Check": {"HTTP": url, "Interval": "1s"}});
+
+        let checks = ServiceDefinition::parse(body, &context).unwrap().service.checks;
+        assert_eq!(checks[0].probe.as_deref(), Some(url));
     }
 
     #[test]
