@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use roost_core::limits::{INSTANCES_PROBED_AT_ONCE_MAX, is_within_share};
 use roost_core::policy::ContinuousProbe;
@@ -22,6 +23,10 @@ pub(super) type Outcome = CheckResult;
 /// How long before a result that differs only in its message is recorded, in milliseconds. This
 /// keeps alternating messages from causing many writes.
 const MESSAGE_UPDATE_MS: u64 = 60_000;
+
+/// The maximum number of probes in flight that may outlast their interval although the previous
+/// one has failed. Hung instances would otherwise occupy all probes for their whole timeouts.
+const LONG_RETRIES_MAX: usize = INSTANCES_PROBED_AT_ONCE_MAX / 4;
 
 /// How to probe one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +51,8 @@ pub(super) struct ProbeSchedule {
     probe_count: u64,
     /// The client of each probe in flight, by its number.
     running: BTreeMap<u64, ProbeClient>,
+    /// The numbers of those that count against [`LONG_RETRIES_MAX`].
+    long_retries: BTreeSet<u64>,
     /// The checks that are due, but whose client has used up its share of the probes.
     deferred: BTreeMap<ProbeClient, BTreeSet<(MonotonicTime, Subject)>>,
 
@@ -66,6 +73,8 @@ struct ProbeState {
 
     /// The number of the probe in flight.
     in_flight: Option<u64>,
+    /// Whether the last conclusive probe has failed.
+    has_failed: bool,
     /// The number of consecutive equal results that contradict the recorded one.
     streak: u64,
     /// Whether those results were successes.
@@ -128,6 +137,7 @@ impl ProbeSchedule {
                     config,
                     due,
                     in_flight: None,
+                    has_failed: false,
                     streak: 0,
                     streak_is_success: false,
                     reported_at: MonotonicTime::ZERO,
@@ -156,9 +166,26 @@ impl ProbeSchedule {
             self.running.insert(self.probe_count, client);
             let state = self.subjects.get_mut(&subject)?;
             state.in_flight = Some(self.probe_count);
-            return Some((subject, self.probe_count, state.config.clone()));
+
+            let mut config = state.config.clone();
+            if state.has_failed && client.is_some() {
+                self.limit_retry(&mut config);
+            }
+            return Some((subject, self.probe_count, config));
         }
         None
+    }
+
+    /// Cuts the timeout of the latest probe to its interval if there are too many long retries.
+    fn limit_retry(&mut self, config: &mut ProbeConfig) {
+        let interval = Duration::from_millis(config.rounds.interval_ms);
+        for target in config.targets.iter_mut().filter(|target| target.within > interval) {
+            if self.long_retries.len() < LONG_RETRIES_MAX {
+                self.long_retries.insert(self.probe_count);
+            } else {
+                target.within = interval;
+            }
+        }
     }
 
     /// Returns whether `client` may have another probe in flight. It may always have one, so that
@@ -179,6 +206,8 @@ impl ProbeSchedule {
         recorded: impl Fn(&Subject, Zxid) -> Option<Outcome>,
         now: MonotonicTime,
     ) -> Option<(Subject, Zxid, Outcome)> {
+        self.long_retries.remove(&number);
+
         // Two checks move up, so that their client also gets the probes that others have freed.
         if let Some(deferred) =
             self.running.remove(&number).and_then(|client| self.deferred.get_mut(&client))
@@ -195,6 +224,7 @@ impl ProbeSchedule {
 
         // An inconclusive probe neither extends nor ends the streak.
         let mut outcome = outcome?;
+        state.has_failed = outcome.is_err();
         if self.is_follower {
             if outcome.is_ok() {
                 self.queue.remove(&(state.due, subject.clone()));
@@ -353,6 +383,36 @@ mod tests {
             started.extend(std::iter::from_fn(|| schedule.start_due(monotonic(999))));
         }
         assert_eq!(schedule.probe_count, 301);
+    }
+
+    #[test]
+    fn only_some_failing_checks_outlast_their_interval() {
+        let target = ProbeTarget {
+            at: "10.0.0.1:80".parse().unwrap(),
+            probe: "tcp://10.0.0.1:80".parse().unwrap(),
+            http: None,
+            tls: None,
+            within: Duration::from_secs(10),
+        };
+        let host = Some(CheckHost { host: "10.0.0.1".to_owned(), client: None });
+        let check = ProbeConfig { host, targets: vec![target], ..config(7) };
+        let wanted = (0..100).map(|number| (instance(&format!("/a/{number}")), check.clone()));
+        let mut schedule = ProbeSchedule::default();
+        schedule.replace_all(wanted.collect(), monotonic(0));
+
+        // Each round shows the effect of the previous one's results.
+        let rounds =
+            [(100, false), (LONG_RETRIES_MAX, false), (LONG_RETRIES_MAX, true), (100, true)];
+        for (second, (expected, works)) in (1..).zip(rounds) {
+            let now = monotonic(second * 1_000);
+            let started: Vec<_> = std::iter::from_fn(|| schedule.start_due(now)).collect();
+            let long = started.iter().filter(|(.., config)| config.targets == check.targets);
+            assert_eq!((started.len(), long.count()), (100, expected));
+
+            for (subject, number, _) in started {
+                schedule.on_result((subject, number, Some(outcome(works))), |_, _| None, now);
+            }
+        }
     }
 
     #[test]
