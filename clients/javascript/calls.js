@@ -11,6 +11,7 @@ import { Connection } from "./connection.js";
 import { ConnectTimeout } from "./dialer.js";
 import { RoostError, Unavailable, isRefusal } from "./errors.js";
 import { clearFailure, nodeKey, recentFailures, recordFailure } from "./failures.js";
+import { hostOf } from "./names.js";
 
 // A silent attempt gets this share of the call's remaining time before the next one starts, within these bounds.
 const STAGGER_FRACTION = 0.4;
@@ -162,7 +163,10 @@ class Call {
   #connect() {
     const avoided = [...recentFailures(), ...this.#tried, ...this.#open.map(({ connection }) => connection.node)];
     const rank = endpoint => avoided.findLastIndex(node => node.endpoint === endpoint);
-    const [endpoint] = this.#registry.endpoints.toSorted((a, b) => rank(a) - rank(b));
+    // The name server may hang, and then only a name with an old address can help.
+    const { endpoints, names, urls } = this.#registry;
+    const isUnknown = endpoint => this.#open.length > 0 && !names.oldAddresses(hostOf(urls.get(endpoint))).length;
+    const [endpoint] = endpoints.toSorted((a, b) => rank(a) - rank(b) || isUnknown(a) - isUnknown(b));
     return new Connection({ endpoint }, avoided);
   }
 

@@ -4,6 +4,7 @@ import { BUSY_MS_MAX, PAUSE_MS_MAX, call } from "./calls.js";
 import { RoostError, Unavailable, isRefusal } from "./errors.js";
 import { EventParser } from "./events.js";
 import { recordFailure } from "./failures.js";
+import { hostOf } from "./names.js";
 import { Registry } from "./registry.js";
 
 // How long a node may be silent before another one is asked too.
@@ -76,6 +77,7 @@ export class Stream {
           this.hasEvents = true;
         }
         leaveIfOutdated();
+        this.checkAddress(connection);
       }
     } catch (error) {
       this.abandon(connection);
@@ -83,6 +85,14 @@ export class Stream {
     } finally {
       clearTimeout(timer);
       this.reading = undefined;
+    }
+  }
+
+  /** Leaves an old address once a late lookup has shown that the name has moved, perhaps to another cluster. */
+  checkAddress({ isProvisional, node: { endpoint, address } }) {
+    const { names, urls } = this.registry;
+    if (isProvisional && !names.oldAddresses(hostOf(urls.get(endpoint))).includes(address)) {
+      throw new Error(`${endpoint} no longer has the address ${address}`);
     }
   }
 

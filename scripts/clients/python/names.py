@@ -430,6 +430,34 @@ class ReplacedCluster(NamesTest):
     def test_consumers_that_reconnect_wait_for_a_slow_name_server(self):
         self.check_reconnects(CONSUMERS, 1)
 
+    def test_a_new_subscription_leaves_the_old_cluster_after_a_late_lookup(self):
+        python_source = """
+            with roost.Client() as client:
+                client.get("/")
+            print("ready")
+            input()
+            for value in roost.follow("/late"):
+                print(value)
+        """
+        javascript_source = """
+            const client = new roost.Client();
+            await client.get("/");
+            await client.close();
+            console.log("ready");
+            await new Promise(resolve => process.stdin.once("data", resolve));
+            for await (const value of roost.follow("/late")) console.log(value)
+        """
+        stranger.ask("POST", "/v1/znodes/late", "in the new cluster")
+        for kind, command in ("python", python(textwrap.dedent(python_source))), ("js", javascript(javascript_source)):
+            self.move(f"late-{kind}", "10.0.0.1", 0)
+            program = Process(*command, endpoint=f"late-{kind}.test:{PORT}")
+            self.addCleanup(program.stop)
+            program.expect("ready")
+
+            self.move(f"late-{kind}", STRANGER, 0.6)
+            program.send("")
+            program.expect("in the new cluster")
+
     def check_reconnects(self, kinds, delay_s):
         clients = []
         for kind in kinds:
@@ -453,8 +481,8 @@ class ReplacedCluster(NamesTest):
 class Lookups(NamesTest):
     """These programs replace the resolver, so that they decide when a lookup ends."""
 
-    def check(self, command):
-        program = Process(*command, endpoint=f"node1.test:{PORT}")
+    def check(self, command, endpoint=f"node1.test:{PORT}"):
+        program = Process(*command, endpoint=endpoint)
         self.addCleanup(program.stop)
         program.expect("started")
 
@@ -505,6 +533,29 @@ class Lookups(NamesTest):
             "await new roost.Client().get('/', { signal: AbortSignal.timeout(2000) })",
         ):
             self.check(javascript(prelude + call))
+
+    def test_the_only_name_with_an_old_address_is_tried_before_the_other_names(self) -> None:
+        python_source = """
+            import socket, threading
+            with roost.Client() as client:
+                client.get("/")
+            socket.getaddrinfo = lambda *_, **__: threading.Event().wait()
+            roost.service("hung").pick(timeout=2)
+        """
+        javascript_source = """
+            import dns from "node:dns";
+            const first = new roost.Client();
+            await first.get("/");
+            await first.close();
+            dns.lookup = () => {};
+            await roost.service("hung").pick(2000)
+        """
+        self.check(python("roost.register('hung', port=9001).start()"))
+        names.records.update({f"alias{number}": ["10.0.0.1"] for number in range(20)})
+        endpoints = ",".join(f"alias{number}.test:{PORT}" for number in range(20))
+
+        for command in python(textwrap.dedent(python_source)), javascript(javascript_source):
+            self.check(command, endpoints)
 
     def test_a_first_lookup_that_gets_no_response_is_repeated(self):
         source = """

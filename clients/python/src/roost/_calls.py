@@ -131,7 +131,12 @@ class Call:
         if route is None:
             avoided = [*_failures.recent(), *self._tried, *(attempt.node for attempt in self._open)]
             ranks = {node.endpoint: rank for rank, node in enumerate(avoided)}
-            route = Node(min(self._registry.endpoints, key=lambda endpoint: ranks.get(endpoint, -1)))
+            endpoints = list(self._registry.endpoints)
+            if self._open:
+                # The name server may hang, and then only a name with an old address can help.
+                names = self._registry.names.by_host
+                endpoints.sort(key=lambda endpoint: not names[self._registry.endpoints[endpoint].host].last_addresses)
+            route = Node(min(endpoints, key=lambda endpoint: ranks.get(endpoint, -1)))
 
         due_at = self._deadline if self.due_at == -math.inf else self.due_at
         self._open.append(Attempt(self._registry, self._request, route, due_at, avoided, self._check))

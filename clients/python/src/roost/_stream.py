@@ -124,8 +124,16 @@ class Stream:
             for event in parser.feed(piece):
                 yield event
                 self._has_events = True
+            self._check_address(response)
             deadline = now() + silence_s
             reading = response.read_some()
+
+    def _check_address(self, response: Response) -> None:
+        """Leaves an old address once a late lookup has shown that the name has moved, perhaps to another cluster."""
+        node = response.connection.node
+        name = self._registry.names.by_host[self._registry.endpoints[node.endpoint].host]
+        if response.connection.is_provisional and node.address not in name.last_addresses:
+            raise ConnectionError(f"{node.endpoint} no longer has the address {node.address}")
 
     def _run(self) -> None:
         while not self._closed.is_set():
