@@ -271,10 +271,14 @@ class Killed(FailureTest):
         session = client.client_id
         hung = server_of(client)
         control("POST", f"/pause?server={hung}")
-        wait_for(
-            lambda: client.connected and client._connection._socket and server_of(client) != hung,
-            "another server",
-        )
+        try:
+            wait_for(
+                lambda: client.connected and client._connection._socket and server_of(client) != hung,
+                "another server",
+            )
+        except AssertionError as error:
+            others = {n: four_letters(ADDRESSES[n - 1], "srvr") for n in SERVERS if n != hung}
+            self.fail(f"{error}: server {hung} hangs, the client is {client.client_state}, and the others say {others}")
         client.retry(client.set, "/e", b"still mine")
         self.assertEqual(client.client_id, session)
         control("POST", f"/resume?server={hung}")

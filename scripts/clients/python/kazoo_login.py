@@ -131,8 +131,9 @@ class Secure(unittest.TestCase):
     def test_a_user_can_add_the_identities_of_owners_that_are_not_users(self) -> None:
         owners = ("hdfs-zkfcs", "some password"), ("legacy", "another one")
         creator = self.connect(auth_data=[("digest", "ann:correct horse")])
+        creator.ensure_path("/ann")
         for name, password in owners:
-            creator.create(f"/ann/{name}", b"private", acl=[make_digest_acl(name, password, all=True)], makepath=True)
+            creator.create(f"/ann/{name}", b"private", acl=[make_digest_acl(name, password, all=True)])
             self.addCleanup(creator.delete, f"/ann/{name}")
 
         reader = self.connect(auth_data=[("digest", "ann:correct horse")])
