@@ -554,7 +554,8 @@ class Lookups(NamesTest):
         names.records.update({f"alias{number}": ["10.0.0.1"] for number in range(20)})
         endpoints = ",".join(f"alias{number}.test:{PORT}" for number in range(20))
 
-        for command in python(textwrap.dedent(python_source)), javascript(javascript_source):
+        # Each process tries its endpoints in a random order.
+        for command in [python(textwrap.dedent(python_source)), javascript(javascript_source)] * 5:
             self.check(command, endpoints)
 
     def test_a_first_lookup_that_gets_no_response_is_repeated(self):
