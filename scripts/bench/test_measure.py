@@ -11,6 +11,7 @@ from unittest import mock
 
 from measurement import deployments, page, runner, storms, throughput
 from measurement.deployments import READING_DATA, READING_NAMES, Deployments, DrainedDeployments, LargeDeployments
+from measurement.memory import DrainedMemoryGrowth, MemoryGrowth
 from measurement.results import OtherSetupError, Results, Run
 from measurement.storms import CURATOR, ROOST_CURATOR, SECURED_CURATOR, Storms
 from measurement.systems import REAL_ETCD, ROOST_HTTP, ROOST_SECURED, ROOST_ZOOKEEPER, Bench, System
@@ -193,6 +194,13 @@ class Rendering(WithResults):
         self.assertIn("| 0 |\n\n*Measured with roost 0.9.0, in 5 rounds on 2 cores (A CPU).*\n\nAfter.\n", text)
         path.write_text(text)
         self.assertEqual(self.rendered(), text)
+
+    def test_growth_is_shown_with_and_without_drains(self):
+        self.finish(MemoryGrowth, lambda run: {"mib": [250] * 90})
+        self.finish(DrainedMemoryGrowth, lambda run: {"mib": [350] * 120})
+
+        self.assertIn("| 76 to 90 | 450,000 | 250 (250 to 250) |", self.rendered())
+        self.assertIn("| 101 to 120 | 216,000 | 350 (350 to 350) |", self.rendered())
 
     def test_a_cell_needs_all_its_rounds(self):
         self.finish(Storms, skipped=[RUN])

@@ -65,11 +65,12 @@ class MemoryGrowth(Section):
         return {"mib": [phase["server_memory_mib"] for phase in phases if phase["phase"] == "deploy"]}
 
     def table(self) -> Table:
-        rounds = self.results.rounds(self.NAME, ROOST_HTTP.name)
+        (test,) = self.TESTS
+        rounds = self.results.rounds(test, ROOST_HTTP.name)
         if not rounds:
             return []
 
-        metric = Metric("Memory of the largest node (MiB)", self.NAME, "mib")
+        metric = Metric("Memory of the largest node (MiB)", test, "mib")
         table = [["", "Providers replaced", metric.label]]
         for first in range(0, self.sizes["deployments"], self.sizes["per_row"]):
             last = first + self.sizes["per_row"]
