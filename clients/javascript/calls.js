@@ -164,10 +164,19 @@ class Call {
     const avoided = [...recentFailures(), ...this.#tried, ...this.#open.map(({ connection }) => connection.node)];
     const rank = endpoint => avoided.findLastIndex(node => node.endpoint === endpoint);
     // The name server may hang, and then only a name with an old address can help.
-    const { endpoints, names, urls } = this.#registry;
-    const isUnknown = endpoint => this.#open.length > 0 && !names.oldAddresses(hostOf(urls.get(endpoint))).length;
-    const [endpoint] = endpoints.toSorted((a, b) => rank(a) - rank(b) || isUnknown(a) - isUnknown(b));
+    const isUnknown = endpoint => this.#open.length > 0 && this.#isUnknown(endpoint);
+    const [endpoint] = this.#registry.endpoints.toSorted((a, b) => rank(a) - rank(b) || isUnknown(a) - isUnknown(b));
     return new Connection({ endpoint }, avoided);
+  }
+
+  /**
+   * Returns whether the endpoint's name has no old address.
+   *
+   * @param {string} endpoint
+   */
+  #isUnknown(endpoint) {
+    const { names, urls } = this.#registry;
+    return !names.oldAddresses(hostOf(urls.get(endpoint))).length;
   }
 
   /** @param {Connection} connection */
@@ -251,7 +260,11 @@ class Call {
   #retry() {
     if (now() >= this.#deadline) return this.#expire();
     if (this.#open.length >= OPEN_ATTEMPTS_MAX) {
-      const [oldest, replaced] = this.#open;
+      // An attempt that has no address yet must not displace one that is about to try an old address.
+      const isUnknown = ({ connection }) => this.#isUnknown(connection.node.endpoint);
+      const [oldest, second, third] = this.#open;
+      const replaced = isUnknown(third) && !isUnknown(second) && !third.connection.isEstablished ? third : second;
+
       // If every attempt were replaced before it times out, some socket would always be connecting.
       if (this.#options.isBackground && oldest.connection.isEstablished && !replaced.connection.isEstablished) {
         return this.#fail(replaced, new ConnectTimeout(`cannot connect to ${replaced.connection.node.endpoint}`));

@@ -551,8 +551,11 @@ class Lookups(NamesTest):
             await roost.service("hung").pick(2000)
         """
         self.check(python("roost.register('hung', port=9001).start()"))
-        names.records.update({f"alias{number}": ["10.0.0.1"] for number in range(20)})
-        endpoints = ",".join(f"alias{number}.test:{PORT}" for number in range(20))
+
+        # With this many endpoints, several further attempts start before a lookup counts as slow.
+        aliases = [f"alias{number}" for number in range(50)]
+        names.records.update({alias: ["10.0.0.1"] for alias in aliases})
+        endpoints = ",".join(f"{alias}.test:{PORT}" for alias in aliases)
 
         # Each process tries its endpoints in a random order.
         for command in [python(textwrap.dedent(python_source)), javascript(javascript_source)] * 5:

@@ -134,8 +134,7 @@ class Call:
             endpoints = list(self._registry.endpoints)
             if self._open:
                 # The name server may hang, and then only a name with an old address can help.
-                names = self._registry.names.by_host
-                endpoints.sort(key=lambda endpoint: not names[self._registry.endpoints[endpoint].host].last_addresses)
+                endpoints.sort(key=self._is_unknown)
             route = Node(min(endpoints, key=lambda endpoint: ranks.get(endpoint, -1)))
 
         due_at = self._deadline if self.due_at == -math.inf else self.due_at
@@ -144,13 +143,20 @@ class Call:
         # Calls that retry in step can get the same node from a round-robin balancer every time.
         self._jitter = 1 + random.random() / 5
 
+    def _is_unknown(self, endpoint: str) -> bool:
+        """Returns whether no lookup of the endpoint's name has ever succeeded."""
+        return not self._registry.names.by_host[self._registry.endpoints[endpoint].host].last_addresses
+
     def _retry(self) -> None:
         if self._retry_at is None:
             endpoint = self._open[-1].node.endpoint
             self._report(endpoint, RoostError("timeout", f"{endpoint} does not answer", is_temporary=True))
 
         if len(self._open) >= OPEN_ATTEMPTS_MAX:
-            self._discard(self._open.pop(1))
+            # An attempt that has no address yet must not displace one that is about to try an old address.
+            replaced = max(self._open[1:], key=lambda attempt: self._is_unknown(attempt.node.endpoint))
+            self._open.remove(replaced)
+            self._discard(replaced)
 
         # Behind a load balancer, an idle connection may lead to the node that has just failed.
         self._start(None)
