@@ -26,6 +26,8 @@ use tokio::sync::mpsc;
 /// The maximum number of unread bytes in one direction of a connection. Beyond this, the writer
 /// blocks.
 const PIPE_BYTES_MAX: usize = 64 << 10;
+/// A connection with this many unread bytes is carrying a transfer.
+const TRANSFER_BYTES_MIN: usize = 16 << 10;
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG_MAX: usize = 64;
 /// The largest write that gets through a link that drops large packets.
@@ -228,6 +230,17 @@ impl Links {
                 continue;
             }
             if should_hang { pipe.silent = true } else { pipe.reset() }
+        }
+    }
+
+    /// Resets the connections that are carrying a transfer from `from` to `to`. A short outage has
+    /// this effect, because TCP's retransmissions back off, while idle connections survive it.
+    pub(crate) fn reset_transfers(&self, from: NodeId, to: NodeId) {
+        for pipe in self.pipes() {
+            let mut pipe = pipe.lock();
+            if (pipe.from, pipe.to) == (from, to) && pipe.bytes >= TRANSFER_BYTES_MIN {
+                pipe.reset();
+            }
         }
     }
 

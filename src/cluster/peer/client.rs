@@ -153,6 +153,13 @@ impl Peer {
         }
     }
 
+    /// Returns a handle whose connections avoid the direct link, even if that seems to work.
+    /// Returns `None` if there is no other path.
+    pub(crate) fn through_relay(&self) -> Option<Peer> {
+        let dialer = self.shared.dialer.through_relay()?;
+        Some(Peer::with_dialer(dialer, &self.shared.shutdown))
+    }
+
     /// Returns whether new connections take a detour.
     pub(crate) fn is_relayed(&self) -> bool {
         self.shared.dialer.route().is_some_and(|route| route.is_detour())

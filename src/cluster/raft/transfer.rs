@@ -3,6 +3,10 @@
 //! The stream carries a header, then the chunks, then an empty item. The receiver responds once it
 //! has installed the snapshot. No step has a timeout: a transfer takes as long as the link needs,
 //! and the connection closes by itself when either side stops responding.
+//!
+//! A link that flaps can break every transfer, and still pass the rare probes of a busy link. After
+//! a transfer has broken, the next attempt therefore goes through a relay. If the member is down,
+//! that attempt fails too, and the later ones take the usual route again.
 
 use std::sync::Arc;
 
@@ -76,6 +80,9 @@ pub(super) async fn send(
     let index = meta.last_log_id.map_or(0, |id| id.index);
     let bytes = stored.bytes();
 
+    let relayed = progress.take_relay_request(node).then(|| peer.through_relay()).flatten();
+    let peer = relayed.as_ref().unwrap_or(peer);
+
     let (sender, mut receiver) = peer.open_stream(CallKind::Snapshot).await?;
     let transfer = progress.begin_transfer(node, index, bytes);
     let started = Instant::now();
@@ -104,7 +111,12 @@ pub(super) async fn send(
             transfer.finish();
             tracing::info!(node, index, bytes, took_ms, "sent a snapshot to a member");
         }
-        Err(why) => tracing::warn!(node, index, bytes, took_ms, why, "stopped sending a snapshot"),
+        Err(why) => {
+            tracing::warn!(node, index, bytes, took_ms, why, "stopped sending a snapshot");
+            if relayed.is_none() && why != ABANDONED {
+                progress.request_relay(node);
+            }
+        }
     }
     response
 }

@@ -194,6 +194,22 @@ fn a_snapshot_arrives_over_a_link_that_flaps() {
 }
 
 #[test]
+fn a_snapshot_takes_a_relay_after_its_link_has_broken_a_transfer() {
+    let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
+    for from in [leader, other] {
+        world.links.set_bandwidth(from, lagging, 100_000);
+    }
+    world.boot(lagging);
+
+    // A transfer takes 10 s. The probes keep working, so the link is never in doubt.
+    for _ in 0..5 {
+        pass(&mut world, 4_500);
+        world.links.reset_transfers(leader, lagging);
+    }
+    assert!(has_caught_up(&world, lagging));
+}
+
+#[test]
 fn a_link_that_keeps_flapping_stops_interrupting_writes() {
     let (mut world, [leader, follower, _]) = start_cluster(1);
     let flap = |world: &mut World| {

@@ -182,6 +182,11 @@ impl Router {
         known.unwrap_or_else(|| self.update(|state| state.first_route(to)))
     }
 
+    /// Returns the hops of the shortest path to `to` that has at least one relay.
+    pub(super) fn indirect_path(&self, to: NodeId) -> Option<Vec<NodeId>> {
+        self.state.borrow().table.shortest_path(to, Some(to))
+    }
+
     /// Like [`Peer::new`], for a member whose connections take a detour when they need one.
     pub(crate) fn peer(
         self: &Arc<Self>,

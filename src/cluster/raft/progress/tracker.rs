@@ -40,6 +40,8 @@ struct TrackerState {
     /// The highest index that openraft has been asked to purge. It never takes that back.
     scheduled_purge: Option<u64>,
     last_transfer_id: u64,
+    /// The members whose next snapshot goes through a relay.
+    relayed_next: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Copy)]
@@ -75,6 +77,7 @@ impl TrackerState {
         // openraft can start a transfer before its metrics show the member, or the new leader.
         let is_member = |node| log.matched.as_ref().is_some_and(|it| it.contains_key(&node));
         self.members.retain(|node, member| is_member(*node) || member.transfer.is_some());
+        self.relayed_next.retain(|node| is_member(*node));
         let Some(matched) = &log.matched else {
             self.commits.clear();
             return;
@@ -115,6 +118,16 @@ impl ProgressTracker {
         let state = self.state.lock();
         let member = state.members.get(&node);
         member.is_some_and(|it| it.is_paused(state.write_bytes_per_s(), self.clock.now_ms()))
+    }
+
+    /// Asks for the next attempt to send a snapshot to `node` to go through a relay.
+    pub(in crate::raft) fn request_relay(&self, node: NodeId) {
+        self.state.lock().relayed_next.insert(node);
+    }
+
+    /// Returns whether a relay was requested for `node`, and withdraws the request.
+    pub(in crate::raft) fn take_relay_request(&self, node: NodeId) -> bool {
+        self.state.lock().relayed_next.remove(&node)
     }
 
     /// Records that a snapshot of `bytes`, which covers the log up to `index`, is being sent to
