@@ -26,8 +26,8 @@ class NameServer(socketserver.ThreadingUDPServer):
         self.is_down = is_down
         self.is_failing = False
         self.delay_s = 0
-        # The names whose addresses it has sent.
-        self.resolved = set()
+        # The name and the record type of each query that it has answered.
+        self.answered = set()
         super().__init__((host, 53), None)
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
@@ -52,5 +52,9 @@ class NameServer(socketserver.ThreadingUDPServer):
         ]
         header = query[:2] + struct.pack("!5H", 0x8180 | code, 1, len(answers), 0, 0)
         self.socket.sendto(header + query[12 : offset + 5] + b"".join(answers), client)
-        if answers:
-            self.resolved.add(".".join(labels))
+        if not code:
+            self.answered.add((".".join(labels), wanted))
+
+    def has_resolved(self, name):
+        """Returns whether a lookup of the name is complete. It has a query for each IP version, and waits for both."""
+        return all((name, record_type) in self.answered for record_type in RECORD_TYPES.values())

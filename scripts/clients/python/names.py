@@ -138,7 +138,7 @@ def restart(node):
 def reset_names():
     names.is_failing = names.is_down = False
     names.delay_s = 0
-    names.resolved.clear()
+    names.answered.clear()
     names.records = {"local": ["127.0.0.1"], **{f"node{node}": [f"10.0.0.{node}"] for node in NODES}}
 
 
@@ -263,8 +263,8 @@ class OldAddresses(NamesTest):
             clients[-1].addresses = addresses
 
         self.check_each(clients, Client.wait_until_started)
-        expected = {address.name for client in clients for address in client.addresses}
-        wait_for(lambda: expected <= names.resolved, "a lookup of every name")
+        expected = [address.name for client in clients for address in client.addresses]
+        wait_for(lambda: all(map(names.has_resolved, expected)), "a lookup of every name")
         for client in clients:
             client.spare, client.used = sorted(client.addresses, key=lambda address: len(address.received))
         return clients
