@@ -48,6 +48,8 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     8,
     // The leader never purged its log while a member that could not keep up was reading it.
     20,
+    // A link broke every snapshot but passed its probes, so no snapshot took a detour.
+    32,
 ];
 
 /// A search of this many seeds must have every dangerous moment.

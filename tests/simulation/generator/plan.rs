@@ -16,7 +16,7 @@ use roost::watch::Bounds;
 use super::clients::{Manners, Role, Style};
 use super::instances::{Instance, Layout, SERVICES_WEIGHTED};
 use super::script::{self, Scene};
-use super::slow_member::{self, SlowMemberPlan};
+use super::slow_member::{self, Link, SlowMemberPlan};
 use super::users::User;
 use crate::faults::{Kind, Schedule, Target};
 use crate::world::Setup;
@@ -136,7 +136,12 @@ impl Plan {
         } else if seed % 12 == 1 {
             return plan.with_long_queue(random);
         } else if seed % 12 == 8 {
-            return plan.with_slow_member(random, seed % 24 == 8);
+            let link = match seed % 48 {
+                8 => Link::Sufficient,
+                32 => Link::Flapping,
+                _ => Link::Insufficient,
+            };
+            return plan.with_slow_member(random, link);
         } else if has_busy_gateway {
             plan.add_busy_gateway(random);
         }
@@ -211,7 +216,7 @@ impl Plan {
     }
 
     /// Makes one follower return over a narrow link, while the others have to serve everyone.
-    fn with_slow_member(mut self, random: &mut StdRng, can_keep_up: bool) -> Plan {
+    fn with_slow_member(mut self, random: &mut StdRng, link: Link) -> Plan {
         (self.step_ms, self.before_ms, self.after_ms) = (10, 500, 2_000);
         self.faults_ms = slow_member::LENGTH_MS;
         self.setup = choose_setup(random, self.step_ms, false);
@@ -221,7 +226,7 @@ impl Plan {
         self.idle_sessions = 0;
 
         self.clients.retain(|(role, _)| !matches!(role, Role::Uploader | Role::Gateway));
-        self.slow_member = Some(SlowMemberPlan::choose(random, can_keep_up));
+        self.slow_member = Some(SlowMemberPlan::choose(random, link));
         self
     }
 

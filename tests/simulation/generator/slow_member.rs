@@ -3,7 +3,8 @@
 //!
 //! Two rules are checked. A member whose link carries more than the writes becomes ready within a
 //! small multiple of one transfer. And whether it does or not, the others keep their write rate and
-//! their disk space.
+//! their disk space. In some worlds, the link from the leader also flaps, so that no transfer over
+//! it ever finishes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -43,25 +44,40 @@ const LOG_BYTES_MAX: u64 = 12 << 20;
 /// How far the large writes may fall behind their schedule.
 const WRITE_DELAY_US_MAX: u64 = 2_000_000;
 const CHECK_INTERVAL_US: u64 = 1_000_000;
+/// How often a flapping link breaks its transfers. Those of the state take at least twice as long.
+const FLAP_INTERVAL_US: u64 = 4_000_000;
+
+/// The quality of the follower's link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Link {
+    /// It carries more than the writes.
+    Sufficient,
+    /// It carries as much, but breaks every transfer from the leader, while the probes keep working.
+    Flapping,
+    /// It carries less than the writes.
+    Insufficient,
+}
 
 /// What a seed decides about such a world.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlowMemberPlan {
+    link: Link,
     state_bytes: u64,
     link_bytes_per_s: u64,
     write_bytes_per_s: u64,
 }
 
 impl SlowMemberPlan {
-    pub(super) fn choose(random: &mut StdRng, can_keep_up: bool) -> SlowMemberPlan {
-        let (strength, transfer_s, load_percent) = if can_keep_up {
-            (random.random_range(10..=15), random.random_range(8..=15), one_of(random, &[30, 50]))
-        } else {
+    pub(super) fn choose(random: &mut StdRng, link: Link) -> SlowMemberPlan {
+        let (strength, transfer_s, load_percent) = if link == Link::Insufficient {
             (random.random_range(20..=25), one_of(random, &[1, 5]), 200)
+        } else {
+            (random.random_range(10..=15), random.random_range(8..=15), one_of(random, &[30, 50]))
         };
         let link_bytes_per_s = strength * NARROW_BYTES_PER_S_STEP;
 
         SlowMemberPlan {
+            link,
             state_bytes: link_bytes_per_s * transfer_s,
             link_bytes_per_s,
             write_bytes_per_s: link_bytes_per_s * load_percent / 100,
@@ -84,8 +100,10 @@ impl SlowMemberPlan {
 /// Plays the faults and the large writes of such a world, and checks its rules.
 pub(super) struct SlowMember {
     plan: SlowMemberPlan,
+    leader: NodeId,
     member: NodeId,
     started_us: u64,
+    next_flap_us: u64,
     next_check_us: u64,
     has_been_ready: bool,
     /// The number of large writes that have been acknowledged.
@@ -118,8 +136,10 @@ impl SlowMember {
         let started_us = world.now_us;
         SlowMember {
             plan,
+            leader,
             member,
             started_us,
+            next_flap_us: started_us,
             next_check_us: started_us,
             has_been_ready: false,
             writes,
@@ -133,6 +153,11 @@ impl SlowMember {
             return;
         }
         self.next_check_us += CHECK_INTERVAL_US;
+
+        if self.plan.link == Link::Flapping && world.now_us >= self.next_flap_us {
+            self.next_flap_us += FLAP_INTERVAL_US;
+            world.links.reset_transfers(self.leader, self.member);
+        }
 
         self.check_member(world, elapsed_us, checkers);
         self.check_others(world, elapsed_us, checkers);
