@@ -20,9 +20,18 @@ use super::plan::Plan;
 use super::registry::Log;
 use crate::client::Address;
 use crate::history::registry::{RequestKind, RequestOutcome};
+use crate::schedule::Step;
 use crate::target::{Eureka, Placement};
 
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long a node may keep a heartbeat before it passes it on, with a margin.
+const FORWARDING_MS: u64 = 1_500;
+/// How long a node may take to notice that it is cut off, with a margin.
+const NOTICING_MS: u64 = 4_000;
+
+/// Held while a JVM warms up. That keeps a core busy, so several at once would disturb other runs.
+static WARMING_UP: Mutex<()> = Mutex::const_new(());
 
 type ProviderList = BTreeMap<String, Address>;
 
@@ -58,6 +67,7 @@ impl EurekaFleet {
         command.arg("Fleet").arg((timeout_ms / 1_000).to_string()).arg(addrs.join(","));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
 
+        let _warming_up = WARMING_UP.lock().await;
         let mut process = command.spawn().map_err(|err| format!("cannot run java: {err}"))?;
         let pipes = process.stdin.take().zip(process.stdout.take());
         let (stdin, stdout) = pipes.ok_or("the JVM has no pipes")?;
@@ -105,6 +115,7 @@ impl EurekaFleet {
             match event {
                 FleetEvent::Request { provider, site, node, what, start_us, status } => {
                     let outcome = classify_status(what, status);
+                    let what = classify_request(what, start_us / 1_000, &world.steps);
                     log.record_request((site, node), what, &provider, start_us, outcome);
                 }
                 FleetEvent::List { consumer, providers } => {
@@ -158,6 +169,21 @@ fn node_addrs(world: &World, site: u8) -> String {
     addrs.collect::<Vec<_>>().join(",")
 }
 
+/// Returns the kind under which the history records a request.
+///
+/// Both Eureka and roost respond to a Eureka heartbeat before the other nodes know of it. One that
+/// is sent around the start of a fault may therefore be lost, and only counts as a ping.
+fn classify_request(what: RequestKind, sent_ms: u64, faults: &[Step]) -> RequestKind {
+    let may_lose_it = |fault: &Step| {
+        (fault.at_ms.saturating_sub(FORWARDING_MS)..fault.at_ms + NOTICING_MS).contains(&sent_ms)
+    };
+
+    match what {
+        RequestKind::Renew if faults.iter().any(may_lose_it) => RequestKind::Ping,
+        _ => what,
+    }
+}
+
 /// Classifies an HTTP status, which is 0 if there was no response.
 fn classify_status(what: RequestKind, status: u16) -> RequestOutcome {
     match status {
@@ -165,5 +191,26 @@ fn classify_status(what: RequestKind, status: u16) -> RequestOutcome {
         400..500 => RequestOutcome::Refused,
         _ if what == RequestKind::List => RequestOutcome::Failed,
         _ => RequestOutcome::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RequestKind, classify_request};
+    use crate::schedule::Scenario;
+
+    #[test]
+    fn a_heartbeat_around_the_start_of_a_fault_guarantees_nothing() {
+        let faults = Scenario::ZoneCut.schedule(1, 120_000).steps;
+        let cut_ms = faults[0].at_ms;
+        let heartbeat = |sent_ms| classify_request(RequestKind::Renew, sent_ms, &faults);
+
+        assert_eq!(heartbeat(cut_ms - 2_000), RequestKind::Renew);
+        assert_eq!(heartbeat(cut_ms - 1_000), RequestKind::Ping);
+        assert_eq!(heartbeat(cut_ms + 3_400), RequestKind::Ping);
+        assert_eq!(heartbeat(cut_ms + 5_000), RequestKind::Renew);
+
+        let registration = classify_request(RequestKind::Register, cut_ms, &faults);
+        assert_eq!(registration, RequestKind::Register);
     }
 }
