@@ -1,9 +1,11 @@
 import com.netflix.appinfo.InstanceInfo;
 import com.netflix.discovery.shared.resolver.DefaultEndpoint;
 import com.netflix.discovery.shared.transport.EurekaHttpClient;
+import com.netflix.discovery.shared.transport.EurekaHttpResponse;
 import java.io.OutputStream;
 import java.io.PrintStream;
 import java.util.List;
+import java.util.function.Supplier;
 
 /**
  * Sends every kind of request to every server, so that a run does not measure class loading. It
@@ -45,7 +47,7 @@ final class WarmUp {
       EurekaHttpClient server, InstanceInfo instance, List<EurekaHttpClient> all)
       throws InterruptedException {
     server.sendHeartBeat(APP, instance.getId(), instance, null);
-    server.register(instance);
+    write(() -> server.register(instance));
     awaitStatus(all, instance, 200);
 
     for (int read = 0; read < READS; read++) {
@@ -53,8 +55,17 @@ final class WarmUp {
       server.getDelta();
     }
 
-    server.cancel(APP, instance.getId());
+    write(() -> server.cancel(APP, instance.getId()));
     awaitStatus(all, instance, 404);
+  }
+
+  /** Repeats a write for as long as the server is unavailable, as it is during an election. */
+  private static void write(Supplier<EurekaHttpResponse<Void>> request)
+      throws InterruptedException {
+    while (request.get().getStatusCode() >= 500) {
+      System.err.println("a write of the warm-up has failed, and is repeated");
+      Thread.sleep(POLL_MILLIS);
+    }
   }
 
   /** Waits until a lookup has this status at all servers. The suite limits the time. */
