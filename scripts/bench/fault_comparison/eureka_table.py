@@ -5,7 +5,6 @@ import statistics
 from fault_comparison.results import RUNS_MIN, Batch, Run, is_good
 
 SCENARIOS = {
-    "no-faults": "Only deployments",
     "one-crash": "One provider crashes",
     "zone-cut": "A zone is cut off",
     "quorum-loss": "Two servers are down",

@@ -43,7 +43,7 @@ PEERS = ("zookeeper", "etcd", "ap-described", "ap-careful")
 OUTAGES = ("zone-cut", "broken-link", "quorum-loss", "random")
 
 ROOST_FOR_EUREKA = ("roost-eureka-strict", "roost-eureka-no-stale-strict", "roost-eureka", "roost-eureka-no-stale")
-EUREKA_SCENARIOS = ("no-faults", "one-crash", "zone-cut", "quorum-loss", "registry-unreachable")
+EUREKA_SCENARIOS = ("one-crash", "zone-cut", "quorum-loss", "registry-unreachable")
 
 PARTS = {
     part.name: part
@@ -67,7 +67,7 @@ PARTS = {
             "eureka-defaults",
             targets=("eureka", *ROOST_FOR_EUREKA),
             scenarios=EUREKA_SCENARIOS,
-            jobs=25,
+            jobs=15,
             file="eureka/defaults.jsonl",
             timeout="90s",
             duration="500s",
@@ -77,7 +77,7 @@ PARTS = {
             "eureka-tuned",
             targets=("eureka-tuned", *ROOST_FOR_EUREKA),
             scenarios=EUREKA_SCENARIOS,
-            jobs=15,
+            jobs=8,
             file="eureka/tuned.jsonl",
             timeout="15s",
             duration="120s",
