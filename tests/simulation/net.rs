@@ -233,13 +233,13 @@ impl Links {
         }
     }
 
-    /// Resets the connections that are carrying a transfer from `from` to `to`. A short outage has
+    /// Stalls the transfers from `from` to `to`, until their receiver gives up. A short outage has
     /// this effect, because TCP's retransmissions back off, while idle connections survive it.
-    pub(crate) fn reset_transfers(&self, from: NodeId, to: NodeId) {
+    pub(crate) fn stall_transfers(&self, from: NodeId, to: NodeId) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if (pipe.from, pipe.to) == (from, to) && pipe.bytes >= TRANSFER_BYTES_MIN {
-                pipe.reset();
+                pipe.silent = true;
             }
         }
     }

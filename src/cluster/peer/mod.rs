@@ -54,6 +54,7 @@ pub(crate) use rejection::CallRejection;
 pub(crate) use routing::Router;
 pub use secret::Secret;
 pub use server::{Handler, serve};
+pub(crate) use stream::Loss;
 pub use stream::{StreamReceiver, StreamSender};
 // Versions 0.1 to 0.3 exported these, so they do not require the `testing` feature.
 #[doc(hidden)]

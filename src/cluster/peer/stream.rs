@@ -29,6 +29,15 @@ use super::outbox::{FrameWriter, Outbox, Queue, outbox};
 /// sender.
 const BATCHES_MAX: usize = 2;
 
+/// How a connection was lost, if the network can be the cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// Nothing has arrived from the remote side.
+    Silence,
+    /// The remote side has closed it. Either nothing has arrived there, or its process has ended.
+    Closed,
+}
+
 /// The sending half of a stream. Dropping it closes this direction.
 pub struct StreamSender {
     outbox: Outbox,
@@ -54,6 +63,7 @@ pub struct StreamReceiver {
     buffered: VecDeque<Bytes>,
     is_finished: bool,
     failure: Arc<OnceLock<PeerError>>,
+    loss: Arc<OnceLock<Loss>>,
 }
 
 enum StreamEvent {
@@ -79,6 +89,12 @@ impl StreamReceiver {
         }
         self.buffered.pop_front().map(Ok)
     }
+
+    /// Returns how the connection was lost. Returns `None` if it is open, or has failed in another
+    /// way, such as a reset.
+    pub(crate) fn loss(&self) -> Option<Loss> {
+        self.loss.get().copied()
+    }
 }
 
 fn close_reason(failure: &OnceLock<PeerError>) -> PeerError {
@@ -100,12 +116,14 @@ pub(super) fn start(
         outbox(if is_short { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
     let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
+    let loss = Arc::new(OnceLock::new());
     let sender = StreamSender { outbox, failure: failure.clone() };
     let receiver = StreamReceiver {
         incoming,
         buffered: VecDeque::new(),
         is_finished: false,
         failure: failure.clone(),
+        loss: loss.clone(),
     };
 
     tasks.spawn(boxed(async move {
@@ -122,7 +140,7 @@ pub(super) fn start(
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),
             () = abandoned.cancelled(), if follows_route => Some(PeerError::rerouted()),
-            result = run(opened, &mut queue, &events) => result.err(),
+            result = run(opened, &mut queue, &events, &loss) => result.err(),
         };
         if let Some(error) = error {
             failure.get_or_init(|| error);
@@ -135,10 +153,12 @@ async fn run(
     opened: Established,
     queue: &mut Queue,
     events: &mpsc::Sender<StreamEvent>,
+    loss: &OnceLock<Loss>,
 ) -> Result<(), PeerError> {
     let Established { mut reader, mut writer, .. } = opened;
     let ended = CancellationToken::new();
-    tokio::try_join!(read(&mut reader, events, &ended), write(&mut writer, queue, events, &ended))?;
+    let reading = read(&mut reader, events, &ended, loss);
+    tokio::try_join!(reading, write(&mut writer, queue, events, &ended))?;
     Ok(())
 }
 
@@ -148,13 +168,22 @@ async fn read<R: AsyncRead + Unpin>(
     reader: &mut FrameReader<R>,
     events: &mpsc::Sender<StreamEvent>,
     ended: &CancellationToken,
+    loss: &OnceLock<Loss>,
 ) -> Result<(), PeerError> {
     loop {
         let mut body = match reader.next().await {
             Err(err) if err.kind() == io::ErrorKind::UnexpectedEof && ended.is_cancelled() => {
                 return Ok(());
             }
-            body => Some(body?),
+            Err(err) => {
+                match err.kind() {
+                    io::ErrorKind::TimedOut => loss.set(Loss::Silence).ok(),
+                    io::ErrorKind::UnexpectedEof => loss.set(Loss::Closed).ok(),
+                    _ => None,
+                };
+                return Err(err.into());
+            }
+            Ok(body) => Some(body),
         };
 
         // Collect every frame that is already buffered into one batch.

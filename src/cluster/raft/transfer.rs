@@ -4,9 +4,10 @@
 //! has installed the snapshot. No step has a timeout: a transfer takes as long as the link needs,
 //! and the connection closes by itself when either side stops responding.
 //!
-//! A link that flaps can break every transfer, and still pass the rare probes of a busy link. After
-//! a transfer has broken, the next attempt therefore goes through a relay. If the member is down,
-//! that attempt fails too, and the later ones take the usual route again.
+//! A link that flaps can break every transfer, and still pass the rare probes of a busy link. If a
+//! transfer falls silent, or the member closes two in a row, the next attempt therefore goes through
+//! a relay. Other failures, such as a restart or a full disk, say nothing about the link. They must
+//! not cause a detour, which can be slower, and can delay the writes that need the relay's vote.
 
 use std::sync::Arc;
 
@@ -104,6 +105,9 @@ pub(super) async fn send(
         Ok(response.ok_or("the receiver closed the stream without responding")??)
     };
     let response: Result<Bytes, String> = exchange.await;
+    if relayed.is_none() {
+        progress.record_transfer_loss(node, receiver.loss().filter(|_| response.is_err()));
+    }
 
     let took_ms = elapsed_ms(started);
     match &response {
@@ -111,12 +115,7 @@ pub(super) async fn send(
             transfer.finish();
             tracing::info!(node, index, bytes, took_ms, "sent a snapshot to a member");
         }
-        Err(why) => {
-            tracing::warn!(node, index, bytes, took_ms, why, "stopped sending a snapshot");
-            if relayed.is_none() && why != ABANDONED {
-                progress.request_relay(node);
-            }
-        }
+        Err(why) => tracing::warn!(node, index, bytes, took_ms, why, "stopped sending a snapshot"),
     }
     response
 }

@@ -46,13 +46,15 @@ const WRITE_DELAY_US_MAX: u64 = 2_000_000;
 const CHECK_INTERVAL_US: u64 = 1_000_000;
 /// How often a flapping link breaks its transfers. Those of the state take at least twice as long.
 const FLAP_INTERVAL_US: u64 = 4_000_000;
+/// What such a link may cost: two attempts, each of which is noticed after 5 s of silence.
+const FAILED_ATTEMPTS_US: u64 = 2 * (FLAP_INTERVAL_US + 5_000_000);
 
 /// The quality of the follower's link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Link {
     /// It carries more than the writes.
     Sufficient,
-    /// It carries as much, but breaks every transfer from the leader, while the probes keep working.
+    /// It carries as much, but stalls every snapshot from the leader, while the probes keep working.
     Flapping,
     /// It carries less than the writes.
     Insufficient,
@@ -69,10 +71,15 @@ pub(super) struct SlowMemberPlan {
 
 impl SlowMemberPlan {
     pub(super) fn choose(random: &mut StdRng, link: Link) -> SlowMemberPlan {
-        let (strength, transfer_s, load_percent) = if link == Link::Insufficient {
-            (random.random_range(20..=25), one_of(random, &[1, 5]), 200)
-        } else {
-            (random.random_range(10..=15), random.random_range(8..=15), one_of(random, &[30, 50]))
+        let (strength, transfer_s, load_percent) = match link {
+            Link::Sufficient => (
+                random.random_range(10..=15),
+                random.random_range(8..=15),
+                one_of(random, &[30, 50]),
+            ),
+            // The failed attempts need time too.
+            Link::Flapping => (random.random_range(10..=15), random.random_range(8..=10), 30),
+            Link::Insufficient => (random.random_range(20..=25), one_of(random, &[1, 5]), 200),
         };
         let link_bytes_per_s = strength * NARROW_BYTES_PER_S_STEP;
 
@@ -156,11 +163,19 @@ impl SlowMember {
 
         if self.plan.link == Link::Flapping && world.now_us >= self.next_flap_us {
             self.next_flap_us += FLAP_INTERVAL_US;
-            world.links.reset_transfers(self.leader, self.member);
+            self.stall_snapshot(world);
         }
 
         self.check_member(world, elapsed_us, checkers);
         self.check_others(world, elapsed_us, checkers);
+    }
+
+    /// Once the member has the state, a stall would hit the large writes instead.
+    fn stall_snapshot(&self, world: &World) {
+        let member = world.node(self.member);
+        if member.is_some_and(|node| node.local().get(BUSY_PATH).is_none()) {
+            world.links.stall_transfers(self.leader, self.member);
+        }
     }
 
     fn check_member(&mut self, world: &World, elapsed_us: u64, checkers: &mut Checkers) {
@@ -174,10 +189,11 @@ impl SlowMember {
         }
 
         let transfer_us = self.plan.transfer_us();
+        let failures_us = if self.plan.link == Link::Flapping { FAILED_ATTEMPTS_US } else { 0 };
         if world.is_ready(self.member) {
             self.has_been_ready = true;
             checkers.record(Moment::MemberCatchesUp);
-        } else if returned_us > TRANSFERS_MAX * transfer_us + MARGIN_US {
+        } else if returned_us > failures_us + TRANSFERS_MAX * transfer_us + MARGIN_US {
             checkers.history.violation(format!(
                 "node {} has not caught up after {}, although a transfer takes {}",
                 self.member,

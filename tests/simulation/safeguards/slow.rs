@@ -202,11 +202,26 @@ fn a_snapshot_takes_a_relay_after_its_link_has_broken_a_transfer() {
     world.boot(lagging);
 
     // A transfer takes 10 s. The probes keep working, so the link is never in doubt.
-    for _ in 0..5 {
+    for _ in 0..8 {
         pass(&mut world, 4_500);
-        world.links.reset_transfers(leader, lagging);
+        world.links.stall_transfers(leader, lagging);
     }
     assert!(has_caught_up(&world, lagging));
+}
+
+#[test]
+fn a_snapshot_keeps_its_link_after_the_receiver_has_restarted() {
+    let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
+    world.links.set_bandwidth(leader, lagging, 100_000);
+    world.links.set_bandwidth(other, lagging, 10_000);
+    world.boot(lagging);
+
+    pass(&mut world, 4_500);
+    world.crash(lagging, 0, false);
+    world.boot(lagging);
+
+    // A transfer takes 10 s, but ten times as long through the relay.
+    within(&mut world, 20_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use roost_net::clock::Clock;
 use super::member::{MemberProgress, SnapshotTransfer};
 use super::{CompactionPlan, LogView, ReplicationReport};
 use crate::ordered_watch;
+use crate::peer::Loss;
 
 /// The shortest interval between two samples of the commit index, in milliseconds, which bounds
 /// their number.
@@ -40,8 +41,15 @@ struct TrackerState {
     /// The highest index that openraft has been asked to purge. It never takes that back.
     scheduled_purge: Option<u64>,
     last_transfer_id: u64,
-    /// The members whose next snapshot goes through a relay.
-    relayed_next: BTreeSet<NodeId>,
+    /// The members whose last transfer has lost its connection.
+    lost_transfers: BTreeMap<NodeId, Retry>,
+}
+
+/// The route of the next attempt, after a transfer has lost its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retry {
+    Direct,
+    Relayed,
 }
 
 #[derive(Clone, Copy)]
@@ -77,7 +85,7 @@ impl TrackerState {
         // openraft can start a transfer before its metrics show the member, or the new leader.
         let is_member = |node| log.matched.as_ref().is_some_and(|it| it.contains_key(&node));
         self.members.retain(|node, member| is_member(*node) || member.transfer.is_some());
-        self.relayed_next.retain(|node| is_member(*node));
+        self.lost_transfers.retain(|node, _| is_member(*node));
         let Some(matched) = &log.matched else {
             self.commits.clear();
             return;
@@ -120,14 +128,29 @@ impl ProgressTracker {
         member.is_some_and(|it| it.is_paused(state.write_bytes_per_s(), self.clock.now_ms()))
     }
 
-    /// Asks for the next attempt to send a snapshot to `node` to go through a relay.
-    pub(in crate::raft) fn request_relay(&self, node: NodeId) {
-        self.state.lock().relayed_next.insert(node);
+    /// Records whether a transfer over the usual route to `node` has lost its connection, and how.
+    pub(in crate::raft) fn record_transfer_loss(&self, node: NodeId, loss: Option<Loss>) {
+        let lost_transfers = &mut self.state.lock().lost_transfers;
+        let is_repeated = lost_transfers.remove(&node).is_some();
+
+        let retry = match loss {
+            None => return,
+            // The member may merely have restarted.
+            Some(Loss::Closed) if !is_repeated => Retry::Direct,
+            Some(_) => Retry::Relayed,
+        };
+        lost_transfers.insert(node, retry);
     }
 
-    /// Returns whether a relay was requested for `node`, and withdraws the request.
+    /// Returns whether the next snapshot for `node` has to go through a relay. That applies to a
+    /// single attempt.
     pub(in crate::raft) fn take_relay_request(&self, node: NodeId) -> bool {
-        self.state.lock().relayed_next.remove(&node)
+        let lost_transfers = &mut self.state.lock().lost_transfers;
+        let is_requested = lost_transfers.get(&node) == Some(&Retry::Relayed);
+        if is_requested {
+            lost_transfers.remove(&node);
+        }
+        is_requested
     }
 
     /// Records that a snapshot of `bytes`, which covers the log up to `index`, is being sent to
