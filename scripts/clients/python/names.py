@@ -561,6 +561,19 @@ class Lookups(NamesTest):
         for command in [python(textwrap.dedent(python_source)), javascript(javascript_source)] * 5:
             self.check(command, endpoints)
 
+    def test_nodes_that_hang_do_not_displace_an_attempt_with_a_slow_lookup(self) -> None:
+        source = f"""
+            import random, socket
+            hung = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
+            endpoints = [f"127.0.0.1:{{server.getsockname()[1]}}" for server in hung] + "{ENDPOINTS}".split(",")
+
+            # This keeps the endpoints in their order.
+            random.sample = lambda items, _: list(items)
+            roost.Client(",".join(endpoints), timeout=15).get("/")
+        """
+        names.delay_s = 3
+        self.check(python(textwrap.dedent(source)))
+
     def test_a_first_lookup_that_gets_no_response_is_repeated(self):
         source = """
             import socket, threading

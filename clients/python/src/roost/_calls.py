@@ -154,7 +154,7 @@ class Call:
 
         if len(self._open) >= OPEN_ATTEMPTS_MAX:
             # An attempt that has no address yet must not displace one that is about to try an old address.
-            replaced = max(self._open[1:], key=lambda attempt: self._is_unknown(attempt.node.endpoint))
+            replaced = max(self._open[1:], key=lambda it: it.is_connected or self._is_unknown(it.node.endpoint))
             self._open.remove(replaced)
             self._discard(replaced)
 
