@@ -233,13 +233,14 @@ impl Links {
         }
     }
 
-    /// Stalls the transfers from `from` to `to`, until their receiver gives up. A short outage has
-    /// this effect, because TCP's retransmissions back off, while idle connections survive it.
-    pub(crate) fn stall_transfers(&self, from: NodeId, to: NodeId) {
+    /// Breaks the connections that are carrying a transfer from `from` to `to`. They are reset,
+    /// unless they should hang. A short outage makes them hang, because TCP's retransmissions back
+    /// off, while idle connections survive it.
+    pub(crate) fn break_transfers(&self, from: NodeId, to: NodeId, should_hang: bool) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if (pipe.from, pipe.to) == (from, to) && pipe.bytes >= TRANSFER_BYTES_MIN {
-                pipe.silent = true;
+                if should_hang { pipe.silent = true } else { pipe.reset() }
             }
         }
     }

@@ -174,7 +174,7 @@ impl SlowMember {
     fn stall_snapshot(&self, world: &World) {
         let member = world.node(self.member);
         if member.is_some_and(|node| node.local().get(BUSY_PATH).is_none()) {
-            world.links.stall_transfers(self.leader, self.member);
+            world.links.break_transfers(self.leader, self.member, true);
         }
     }
 

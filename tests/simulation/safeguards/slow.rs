@@ -151,6 +151,14 @@ fn start_with_lagging_follower() -> (World, [NodeId; 3]) {
     (world, nodes)
 }
 
+/// Starts the lagging node. The leader could otherwise find it through `relay` first.
+fn start_direct_transfer(world: &mut World, lagging: NodeId, relay: NodeId) {
+    set_cut(world, relay, lagging, true);
+    world.boot(lagging);
+    pass(world, 2_000);
+    set_cut(world, relay, lagging, false);
+}
+
 fn has_caught_up(world: &World, id: NodeId) -> bool {
     world.node(id).is_some_and(|node| node.local().get("/large-49").is_some())
 }
@@ -199,29 +207,28 @@ fn a_snapshot_takes_a_relay_after_its_link_has_broken_a_transfer() {
     for from in [leader, other] {
         world.links.set_bandwidth(from, lagging, 100_000);
     }
-    world.boot(lagging);
+    start_direct_transfer(&mut world, lagging, other);
 
     // A transfer takes 10 s. The probes keep working, so the link is never in doubt.
     for _ in 0..8 {
         pass(&mut world, 4_500);
-        world.links.stall_transfers(leader, lagging);
+        world.links.break_transfers(leader, lagging, true);
     }
     assert!(has_caught_up(&world, lagging));
 }
 
 #[test]
-fn a_snapshot_keeps_its_link_after_the_receiver_has_restarted() {
+fn a_snapshot_keeps_its_link_after_a_reset() {
     let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
     world.links.set_bandwidth(leader, lagging, 100_000);
-    world.links.set_bandwidth(other, lagging, 10_000);
-    world.boot(lagging);
+    world.links.set_bandwidth(other, lagging, 40_000);
+    start_direct_transfer(&mut world, lagging, other);
 
     pass(&mut world, 4_500);
-    world.crash(lagging, 0, false);
-    world.boot(lagging);
+    world.links.break_transfers(leader, lagging, false);
 
-    // A transfer takes 10 s, but ten times as long through the relay.
-    within(&mut world, 20_000, "the node has caught up", |world| has_caught_up(world, lagging));
+    // A transfer takes 10 s, but 25 s through the relay.
+    within(&mut world, 15_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
 #[test]
