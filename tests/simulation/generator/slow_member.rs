@@ -54,7 +54,7 @@ const FAILED_ATTEMPTS_US: u64 = 2 * (FLAP_INTERVAL_US + 5_000_000);
 pub(super) enum Link {
     /// It carries more than the writes.
     Sufficient,
-    /// It carries as much, but stalls every snapshot from the leader, while the probes keep working.
+    /// It carries as much, but stalls every snapshot from the leader. The probes keep working.
     Flapping,
     /// It carries less than the writes.
     Insufficient,
