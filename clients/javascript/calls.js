@@ -263,8 +263,9 @@ class Call {
       // An attempt that has no address yet must not displace one that is about to try an old address.
       const isUnknown = ({ connection }) => this.#isUnknown(connection.node.endpoint);
       const [oldest, second, third] = this.#open;
-      const areConnecting = !second.connection.isEstablished && !third.connection.isEstablished;
-      const replaced = areConnecting && isUnknown(third) && !isUnknown(second) ? third : second;
+      const seemsHung = second.connection.isEstablished && now() - second.sentAt > STAGGER_MS_MAX;
+      const keepsSecond = !isUnknown(second) && !seemsHung && isUnknown(third) && !third.connection.isEstablished;
+      const replaced = keepsSecond ? third : second;
 
       // If every attempt were replaced before it times out, some socket would always be connecting.
       if (this.#options.isBackground && oldest.connection.isEstablished && !replaced.connection.isEstablished) {

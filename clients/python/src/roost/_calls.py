@@ -147,6 +147,11 @@ class Call:
         """Returns whether no lookup of the endpoint's name has ever succeeded."""
         return not self._registry.names.by_host[self._registry.endpoints[endpoint].host].last_addresses
 
+    def _is_expendable(self, attempt: Attempt) -> bool:
+        """Returns whether the attempt has no address yet, or has reached a node that seems to hang."""
+        seems_hung = attempt.is_connected and now() - attempt.started_at > STAGGER_S_MAX
+        return seems_hung or self._is_unknown(attempt.node.endpoint)
+
     def _retry(self) -> None:
         if self._retry_at is None:
             endpoint = self._open[-1].node.endpoint
@@ -154,7 +159,7 @@ class Call:
 
         if len(self._open) >= OPEN_ATTEMPTS_MAX:
             # An attempt that has no address yet must not displace one that is about to try an old address.
-            replaced = max(self._open[1:], key=lambda it: it.is_connected or self._is_unknown(it.node.endpoint))
+            replaced = max(self._open[1:], key=self._is_expendable)
             self._open.remove(replaced)
             self._discard(replaced)
 
