@@ -7,6 +7,7 @@
 #     scripts/package.sh image chart        the container image and the Helm chart
 #
 #     --program FILE    packages this program, instead of building one
+#     --pgo             builds the program with profile-guided optimization
 #     --out DIR         writes the packages to this directory
 #
 #     ROOST_REPOSITORY  the repository's URL on GitHub, for the links in the libraries' READMEs
@@ -28,7 +29,7 @@ usage() {
 [ "$(uname)" = Linux ] || fail "packages can only be built on Linux"
 
 # A program that is there already is packaged for a test, which should be quick.
-program="" level=-6 out="${CARGO_TARGET_DIR:-target}/packages" kinds=()
+program="" pgo="" level=-6 out="${CARGO_TARGET_DIR:-target}/packages" kinds=()
 while [ $# -gt 0 ]; do
     case $1 in
     --program | --out)
@@ -36,11 +37,13 @@ while [ $# -gt 0 ]; do
         if [ "$1" = --out ]; then out=$2; else program=$2 level=-1; fi
         shift
         ;;
+    --pgo) pgo=yes ;;
     deb | tar | crate | sdk | wheel | npm | image | chart) kinds+=("$1") ;;
     *) usage "unknown argument '$1'" ;;
     esac
     shift
 done
+[ -z "$pgo" ] || [ -z "$program" ] || usage "--pgo builds a program, so it cannot be combined with --program"
 [ ${#kinds[@]} -gt 0 ] || kinds=(deb tar crate)
 has() { [[ " ${kinds[*]} " == *" $1 "* ]]; }
 for tool in cargo gzip tar $(if has deb; then echo dpkg-deb; fi) $(if has deb || has tar; then echo strip objdump; fi); do
@@ -53,7 +56,7 @@ if has chart; then command -v helm >/dev/null || fail "helm is not installed"; f
 
 version=$(scripts/package/version.sh)
 [ -n "$version" ] || fail "Cargo.toml has no version"
-# The same source gives the same package.
+# The same source gives the same package, except with --pgo.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
 
@@ -79,7 +82,9 @@ scripts/package/copy-source.sh "$source"
 if has sdk || has wheel || has npm; then scripts/package/prepare-libraries.sh "$libraries" "$version"; fi
 
 if has deb || has tar; then
-    if [ -z "$program" ]; then
+    if [ "$pgo" ]; then
+        program=$(scripts/package/build-pgo.sh)
+    elif [ -z "$program" ]; then
         cargo build --locked --profile dist --bin roost
         program=${CARGO_TARGET_DIR:-target}/dist/roost
     fi

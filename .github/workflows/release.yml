@@ -49,7 +49,8 @@ jobs:
       # The packages take their timestamps from the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: scripts/package/update-notices.sh --check
-      - run: scripts/package.sh deb tar
+      - run: rustup component add llvm-tools
+      - run: scripts/package.sh --pgo deb tar
       - uses: actions/upload-artifact@v7
         with:
           name: binaries-${{ matrix.runner }}
