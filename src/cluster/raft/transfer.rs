@@ -5,7 +5,7 @@
 //! and the connection closes by itself when either side stops responding.
 //!
 //! A link that flaps can break every transfer, and still pass the rare probes of a busy link. If a
-//! transfer falls silent, or the member closes two in a row, the next attempt therefore goes
+//! transfer times out, or the member closes two in a row, the next attempt therefore goes
 //! through a relay. Other failures, such as a restart or a full disk, say nothing about the link.
 //! They must not cause a detour, which can be slower, and can delay the writes that need the relay.
 
