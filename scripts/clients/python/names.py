@@ -16,6 +16,7 @@ import sys
 import tempfile
 import textwrap
 import threading
+import time
 import unittest
 import uuid
 
@@ -93,6 +94,8 @@ class Address(socketserver.ThreadingTCPServer):
 
     daemon_threads = True
     block_on_close = False
+    # How long the node's responses take to arrive.
+    delay_s = 0
 
     def __init__(self, name, context=None, address=("127.0.0.1", 0)):
         super().__init__(address, None)
@@ -124,6 +127,8 @@ class Address(socketserver.ThreadingTCPServer):
             while data := (source := select.select([client, node], [], [])[0][0]).recv(65536):
                 if source is client:
                     received += data
+                else:
+                    time.sleep(self.delay_s)
                 (node if source is client else client).sendall(data)
         on_end()
 
@@ -561,6 +566,36 @@ class Lookups(NamesTest):
         for command in [python(textwrap.dedent(python_source)), javascript(javascript_source)] * 5:
             self.check(command, endpoints)
 
+    def test_attempts_with_hung_lookups_do_not_displace_one_that_has_reached_a_distant_node(self) -> None:
+        # The first client starts with the first endpoint, and the subscription with the last one.
+        python_source = """
+            import random, socket, threading
+            random.sample = lambda items, _: list(items)
+            with roost.Client() as client:
+                client.get("/")
+            socket.getaddrinfo = lambda *_, **__: threading.Event().wait()
+            random.sample = lambda items, _: list(items)[::-1]
+            roost.service("distant").pick(timeout=10)
+        """
+        javascript_source = """
+            import dns from "node:dns";
+            Math.random = () => 0;
+            const first = new roost.Client();
+            await first.get("/");
+            await first.close();
+            dns.lookup = () => {};
+            let rank = 1;
+            Math.random = () => (rank *= 0.99);
+            await roost.service("distant").pick(10_000)
+        """
+        self.check(python("roost.register('distant', port=9001).start()"))
+
+        address = self.serve(Address("local.test"))
+        address.delay_s = 0.2
+        endpoints = ",".join([address.endpoint, *(f"alias{number}.test:{PORT}" for number in range(50))])
+        for command in python(textwrap.dedent(python_source)), javascript(javascript_source):
+            self.check(command, endpoints)
+
     def test_nodes_that_hang_do_not_displace_an_attempt_with_a_slow_lookup(self) -> None:
         source = f"""
             import random, socket
@@ -573,6 +608,54 @@ class Lookups(NamesTest):
         """
         names.delay_s = 3
         self.check(python(textwrap.dedent(source)))
+
+    def test_nodes_that_begin_to_hang_do_not_displace_an_attempt_with_a_slow_lookup(self) -> None:
+        # This name needs no name server.
+        self.check_hung_nodes("localhost")
+
+    def check_hung_nodes(self, name: str) -> None:
+        """Clients have used `name`. Its two nodes then hang, and each lookup outlasts the start of the next attempt."""
+        python_source = """
+            import random
+            # This keeps the endpoints in their order.
+            random.sample = lambda items, _: list(items)
+            with roost.Client() as client:
+                client.get("/")
+            print("ready")
+            input()
+            roost.Client(timeout=15).get("/")
+        """
+        javascript_source = """
+            // This keeps the endpoints in their order.
+            Math.random = () => 0;
+            const first = new roost.Client();
+            await first.get("/");
+            await first.close();
+            console.log("ready");
+            await new Promise(resolve => process.stdin.once("data", resolve));
+            await new roost.Client({ timeout: 15_000 }).get("/")
+        """
+        addresses = [self.serve(Address(name)) for _ in range(2)]
+        # With this many endpoints, none gets a second attempt, which would find its name resolved.
+        aliases = [f"alias{number}" for number in range(20)]
+        names.records.update({alias: ["10.0.0.1"] for alias in aliases})
+        endpoints = [address.endpoint for address in addresses] + [f"{alias}.test:{PORT}" for alias in aliases]
+
+        programs = []
+        for kind, command in ("python", python(textwrap.dedent(python_source))), ("js", javascript(javascript_source)):
+            programs.append(Process(*command, endpoint=",".join(endpoints)))
+            self.addCleanup(programs[-1].stop)
+            programs[-1].kind = kind
+            programs[-1].expect("ready")
+
+        self.enterContext(socket.create_server(("127.0.0.3", PORT)))
+        for address in addresses:
+            address.lead_to("127.0.0.3")
+        names.delay_s = 3
+
+        for program in programs:
+            program.send("")
+        self.check_each(programs, lambda program: program.expect("started"))
 
     def test_a_first_lookup_that_gets_no_response_is_repeated(self):
         source = """
