@@ -19,7 +19,7 @@ const STAGGER_MS_MIN = 500;
 export const STAGGER_MS_MAX = 2_000;
 // A large request is slow by nature, and expensive to repeat. It gets another ms for so many bytes, up to half of the timeout.
 const BYTES_PER_MS = 50;
-// How many attempts of one call can be open. One more replaces the second oldest, so a slow node can still respond.
+// How many attempts of a call are usually open. One more replaces the second oldest, so a slow node can still respond.
 const OPEN_ATTEMPTS_MAX = 3;
 // How long a busy cluster gets before another attempt. This outlasts a node's queue for new clients, which takes 5 s.
 export const BUSY_MS_MAX = 10_000;
@@ -260,18 +260,20 @@ class Call {
   #retry() {
     if (now() >= this.#deadline) return this.#expire();
     if (this.#open.length >= OPEN_ATTEMPTS_MAX) {
-      // An attempt that has no address yet must not displace one that is about to try an old address.
+      const [oldest, ...replaced] = this.#open;
+      const latest = replaced.pop();
+      // An attempt that has no address yet must not displace one that has. Both stay open, because either the name server
+      // or the node may hang.
       const isUnknown = ({ connection }) => this.#isUnknown(connection.node.endpoint);
-      const [oldest, second, third] = this.#open;
-      const seemsHung = second.connection.isEstablished && now() - second.sentAt > STAGGER_MS_MAX;
-      const keepsSecond = !isUnknown(second) && !seemsHung && isUnknown(third) && !third.connection.isEstablished;
-      const replaced = keepsSecond ? third : second;
+      if (isUnknown(latest) && !latest.connection.isEstablished && !isUnknown(replaced[0])) replaced.shift();
 
-      // If every attempt were replaced before it times out, some socket would always be connecting.
-      if (this.#options.isBackground && oldest.connection.isEstablished && !replaced.connection.isEstablished) {
-        return this.#fail(replaced, new ConnectTimeout(`cannot connect to ${replaced.connection.node.endpoint}`));
+      for (const attempt of replaced) {
+        // If every attempt were replaced before it times out, some socket would always be connecting.
+        if (this.#options.isBackground && oldest.connection.isEstablished && !attempt.connection.isEstablished) {
+          return this.#fail(attempt, new ConnectTimeout(`cannot connect to ${attempt.connection.node.endpoint}`));
+        }
+        this.#discard(attempt);
       }
-      this.#discard(replaced);
     }
 
     // Behind a load balancer, an idle connection may lead to the node that has just failed.

@@ -613,6 +613,9 @@ class Lookups(NamesTest):
         # This name needs no name server.
         self.check_hung_nodes("localhost")
 
+    def test_nodes_that_hang_at_old_addresses_do_not_displace_an_attempt_with_a_slow_lookup(self) -> None:
+        self.check_hung_nodes("local.test")
+
     def check_hung_nodes(self, name: str) -> None:
         """Clients have used `name`. Its two nodes then hang, and each lookup outlasts the start of the next attempt."""
         python_source = """

@@ -28,7 +28,7 @@ STAGGER_S_MAX = 2.0
 # A large request is slow by nature, and expensive to repeat. It gets another second for so many bytes, up to half of
 # the timeout.
 BYTES_PER_S = 50_000
-# How many attempts of one call can be open. One more replaces the second oldest, so a slow node can still respond.
+# How many attempts of a call are usually open. One more replaces the second oldest, so a slow node can still respond.
 OPEN_ATTEMPTS_MAX = 3
 # How long a busy cluster gets before another attempt. This outlasts a node's queue for new clients, which takes 5 s.
 BUSY_S_MAX = 10.0
@@ -147,21 +147,20 @@ class Call:
         """Returns whether no lookup of the endpoint's name has ever succeeded."""
         return not self._registry.names.by_host[self._registry.endpoints[endpoint].host].last_addresses
 
-    def _is_expendable(self, attempt: Attempt) -> bool:
-        """Returns whether the attempt has no address yet, or has reached a node that seems to hang."""
-        seems_hung = attempt.is_connected and now() - attempt.started_at > STAGGER_S_MAX
-        return seems_hung or self._is_unknown(attempt.node.endpoint)
-
     def _retry(self) -> None:
         if self._retry_at is None:
             endpoint = self._open[-1].node.endpoint
             self._report(endpoint, RoostError("timeout", f"{endpoint} does not answer", is_temporary=True))
 
         if len(self._open) >= OPEN_ATTEMPTS_MAX:
-            # An attempt that has no address yet must not displace one that is about to try an old address.
-            replaced = max(self._open[1:], key=self._is_expendable)
-            self._open.remove(replaced)
-            self._discard(replaced)
+            _, *replaced, latest = self._open
+            # An attempt that has no address yet must not displace one that has. Both stay open, because either the
+            # name server or the node may hang.
+            if self._is_unknown(latest.node.endpoint) and not self._is_unknown(replaced[0].node.endpoint):
+                del replaced[0]
+            for attempt in replaced:
+                self._open.remove(attempt)
+                self._discard(attempt)
 
         # Behind a load balancer, an idle connection may lead to the node that has just failed.
         self._start(None)
