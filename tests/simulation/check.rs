@@ -188,6 +188,12 @@ impl Checker {
     pub(crate) fn check_node(&mut self, now_us: u64, node: NodeId, start: u64, tree: &Tree) {
         let zxid = tree.zxid().0;
         let digest = tree.digest().0;
+
+        // This also finds a state that has changed without getting a new zxid.
+        if *self.digests.entry(zxid).or_insert(digest) != digest {
+            self.violation(format!("node {node} differs at zxid {zxid}"));
+        }
+
         let last = self.last_seen.insert(node, (start, zxid));
         if last == Some((start, zxid)) {
             return;
@@ -201,10 +207,6 @@ impl Checker {
         }
 
         self.record((now_us, node, zxid, digest));
-        if *self.digests.entry(zxid).or_insert(digest) != digest {
-            self.violation(format!("node {node} differs at zxid {zxid}"));
-        }
-
         self.check_lifetimes(now_us, tree);
         let data_at = |path| tree.get(path).map(|znode| znode.data().map(|data| data.to_vec()));
         if data_at("/m/a") != data_at("/m/b") {
