@@ -283,10 +283,13 @@ impl Plan {
     fn add_staggered_streams(&mut self, random: &mut StdRng) {
         self.waves = Some((250, 1_000));
         self.usual_style = Style::Deltas;
-        for role in [Role::Consumer; 8].into_iter().chain([Role::Operator, Role::Publisher]) {
+
+        // Those that roam can be away for the whole life of the private list.
+        let consumers = [(Role::Consumer, false); 8].into_iter().chain([(Role::Consumer, true); 4]);
+        for (role, roams) in consumers.chain([(Role::Operator, false), (Role::Publisher, false)]) {
             let manners = choose_manners(random, self.step_ms);
             let pause_ms_max = 100 * self.step_ms;
-            self.clients.push((role, Manners { roams: false, pause_ms_max, ..manners }));
+            self.clients.push((role, Manners { roams, pause_ms_max, ..manners }));
         }
 
         let host = User::Admin.address(self.clients.len() as u8);

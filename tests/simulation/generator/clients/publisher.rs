@@ -47,11 +47,11 @@ async fn publish(client: &mut Client, session: &mut Session, instances: &[Instan
             }
         }
 
-        if let Some(instance) = client.plan.private_instance
-            && client.chance(50)
-        {
-            let request = toggle_private_list(client, &instance);
-            session.request(client, request).await;
+        if let Some(instance) = client.plan.private_instance {
+            for _ in 0..client.one_of(&[0, 1, 2]) {
+                let request = toggle_private_list(client, &instance);
+                session.request(client, request).await;
+            }
         }
 
         let port = client.one_of(instances).address;
