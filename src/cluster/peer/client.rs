@@ -27,6 +27,7 @@ use super::message::{CallKind, Message, ONE_WAY_ID, PeerError};
 use super::net::Net;
 use super::outbox::{Outbox, Queue, outbox};
 use super::progress::TransferProgress;
+use super::reroute::Reroute;
 use super::stream::{self, StreamReceiver, StreamSender};
 
 /// Checks that the remote process is the intended node, given the start (incarnation) that it
@@ -158,6 +159,15 @@ impl Peer {
     pub(crate) fn through_relay(&self) -> Option<Peer> {
         let dialer = self.shared.dialer.through_relay()?;
         Some(Peer::with_dialer(dialer, &self.shared.shutdown))
+    }
+
+    /// Waits until the long transfer that has just been opened with `receiver` should start over on
+    /// another route. Usually, that never happens.
+    pub(crate) fn wait_for_reroute(
+        &self,
+        receiver: &StreamReceiver,
+    ) -> impl Future<Output = Reroute> + use<'_> {
+        self.shared.dialer.wait_for_reroute(receiver.last_received())
     }
 
     /// Returns whether new connections take a detour.

@@ -37,6 +37,7 @@ mod net;
 mod outbox;
 mod progress;
 mod rejection;
+mod reroute;
 mod resolver;
 mod routing;
 mod secret;
@@ -51,10 +52,10 @@ pub use handshake::{Hello, NodeIdentity, PROTOCOL_VERSION};
 pub use message::{CallKind, PeerError};
 pub use net::{Acceptor, Net, TcpNet};
 pub(crate) use rejection::CallRejection;
+pub(crate) use reroute::Reroute;
 pub(crate) use routing::Router;
 pub use secret::Secret;
 pub use server::{Handler, serve};
-pub(crate) use stream::Loss;
 pub use stream::{StreamReceiver, StreamSender};
 // Versions 0.1 to 0.3 exported these, so they do not require the `testing` feature.
 #[doc(hidden)]

@@ -10,8 +10,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -28,15 +30,6 @@ use super::outbox::{FrameWriter, Outbox, Queue, outbox};
 /// The number of socket reads that are buffered for the receiver before backpressure reaches the
 /// sender.
 const BATCHES_MAX: usize = 2;
-
-/// How a connection was lost, if the network can be the cause.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Loss {
-    /// Nothing has arrived from the remote side.
-    Silence,
-    /// The remote side has closed it. Either nothing has arrived there, or its process has ended.
-    Closed,
-}
 
 /// The sending half of a stream. Dropping it closes this direction.
 pub struct StreamSender {
@@ -63,7 +56,21 @@ pub struct StreamReceiver {
     buffered: VecDeque<Bytes>,
     is_finished: bool,
     failure: Arc<OnceLock<PeerError>>,
-    loss: Arc<OnceLock<Loss>>,
+    last_received: LastReceived,
+}
+
+/// When a stream last received a frame, including a ping. Clones share the time.
+#[derive(Clone)]
+pub(super) struct LastReceived(Arc<Mutex<Instant>>);
+
+impl LastReceived {
+    pub(super) fn get(&self) -> Instant {
+        *self.0.lock()
+    }
+
+    fn record(&self) {
+        *self.0.lock() = Instant::now();
+    }
 }
 
 enum StreamEvent {
@@ -90,10 +97,8 @@ impl StreamReceiver {
         self.buffered.pop_front().map(Ok)
     }
 
-    /// Returns how the connection was lost. Returns `None` if it is open, or has failed in another
-    /// way, such as a reset.
-    pub(crate) fn loss(&self) -> Option<Loss> {
-        self.loss.get().copied()
+    pub(super) fn last_received(&self) -> LastReceived {
+        self.last_received.clone()
     }
 }
 
@@ -116,14 +121,14 @@ pub(super) fn start(
         outbox(if is_short { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
     let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
-    let loss = Arc::new(OnceLock::new());
+    let last_received = LastReceived(Arc::new(Mutex::new(Instant::now())));
     let sender = StreamSender { outbox, failure: failure.clone() };
     let receiver = StreamReceiver {
         incoming,
         buffered: VecDeque::new(),
         is_finished: false,
         failure: failure.clone(),
-        loss: loss.clone(),
+        last_received: last_received.clone(),
     };
 
     tasks.spawn(boxed(async move {
@@ -133,14 +138,13 @@ pub(super) fn start(
         let events = events;
         let abandoned = opened.abandoned.clone();
 
-        // A snapshot would have to start over, and is itself what delays the probes of a slow link.
-        // If its route is really broken, the silence closes the connection.
+        // A snapshot has its own rules for changing its route, in `reroute`.
         let follows_route = kind != CallKind::Snapshot;
         let error = tokio::select! {
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),
             () = abandoned.cancelled(), if follows_route => Some(PeerError::rerouted()),
-            result = run(opened, &mut queue, &events, &loss) => result.err(),
+            result = run(opened, &mut queue, &events, &last_received) => result.err(),
         };
         if let Some(error) = error {
             failure.get_or_init(|| error);
@@ -153,11 +157,11 @@ async fn run(
     opened: Established,
     queue: &mut Queue,
     events: &mpsc::Sender<StreamEvent>,
-    loss: &OnceLock<Loss>,
+    last_received: &LastReceived,
 ) -> Result<(), PeerError> {
     let Established { mut reader, mut writer, .. } = opened;
     let ended = CancellationToken::new();
-    let reading = read(&mut reader, events, &ended, loss);
+    let reading = read(&mut reader, events, &ended, last_received);
     tokio::try_join!(reading, write(&mut writer, queue, events, &ended))?;
     Ok(())
 }
@@ -168,23 +172,16 @@ async fn read<R: AsyncRead + Unpin>(
     reader: &mut FrameReader<R>,
     events: &mpsc::Sender<StreamEvent>,
     ended: &CancellationToken,
-    loss: &OnceLock<Loss>,
+    last_received: &LastReceived,
 ) -> Result<(), PeerError> {
     loop {
         let mut body = match reader.next().await {
             Err(err) if err.kind() == io::ErrorKind::UnexpectedEof && ended.is_cancelled() => {
                 return Ok(());
             }
-            Err(err) => {
-                match err.kind() {
-                    io::ErrorKind::TimedOut => loss.set(Loss::Silence).ok(),
-                    io::ErrorKind::UnexpectedEof => loss.set(Loss::Closed).ok(),
-                    _ => None,
-                };
-                return Err(err.into());
-            }
-            Ok(body) => Some(body),
+            body => Some(body?),
         };
+        last_received.record();
 
         // Collect every frame that is already buffered into one batch.
         let mut items = Vec::new();

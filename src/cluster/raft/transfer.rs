@@ -4,10 +4,8 @@
 //! has installed the snapshot. No step has a timeout: a transfer takes as long as the link needs,
 //! and the connection closes by itself when either side stops responding.
 //!
-//! A link that flaps can break every transfer, and still pass the rare probes of a busy link. If a
-//! transfer times out, or the member closes two in a row, the next attempt therefore goes
-//! through a relay. Other failures, such as a restart or a full disk, say nothing about the link.
-//! They must not cause a detour, which can be slower, and can delay the writes that need the relay.
+//! The leader ends a transfer early if another route is better (see `peer::reroute`). openraft then
+//! starts the next one.
 
 use std::sync::Arc;
 
@@ -89,6 +87,7 @@ pub(super) async fn send(
     let started = Instant::now();
     tracing::info!(node, index, bytes, "sending a snapshot to a member");
 
+    let reroute = peer.wait_for_reroute(&receiver);
     let exchange = async {
         let header = TransferHeader { vote, meta, bytes: is_size_sent.then_some(bytes) };
         sender.send(header.encode()).await?;
@@ -104,10 +103,14 @@ pub(super) async fn send(
         let response = receiver.next().await;
         Ok(response.ok_or("the receiver closed the stream without responding")??)
     };
-    let response: Result<Bytes, String> = exchange.await;
-    if relayed.is_none() {
-        progress.record_transfer_loss(node, receiver.loss().filter(|_| response.is_err()));
-    }
+    let response: Result<Bytes, String> = tokio::select! {
+        biased;
+        response = exchange => response,
+        reroute = reroute => {
+            transfer.reroute(reroute);
+            Err(reroute.to_string())
+        }
+    };
 
     let took_ms = elapsed_ms(started);
     match &response {

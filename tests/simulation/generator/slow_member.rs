@@ -3,8 +3,8 @@
 //!
 //! Two rules are checked. A member whose link carries more than the writes becomes ready within a
 //! small multiple of one transfer. And whether it does or not, the others keep their write rate and
-//! their disk space. In some worlds, the link from the leader also flaps, so that no transfer over
-//! it ever finishes.
+//! their disk space. The transfer has to find the right route for that: either the link from the
+//! leader flaps, or a relay reaches the member first, but is much slower.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -44,17 +44,21 @@ const LOG_BYTES_MAX: u64 = 12 << 20;
 /// How far the large writes may fall behind their schedule.
 const WRITE_DELAY_US_MAX: u64 = 2_000_000;
 const CHECK_INTERVAL_US: u64 = 1_000_000;
-/// How often a flapping link breaks its transfers. Those of the state take at least twice as long.
-const FLAP_INTERVAL_US: u64 = 4_000_000;
-/// What such a link may cost: two attempts, each of which is noticed after 5 s of silence.
-const FAILED_ATTEMPTS_US: u64 = 2 * (FLAP_INTERVAL_US + 5_000_000);
+/// How long a flapping link is down, and how long it works in between.
+const OUTAGE_US: u64 = 3_000_000;
+/// How much earlier a returning member is reached through a relay than over a sufficient link.
+const RELAY_LEAD_US: u64 = 3_000_000;
+/// What a transfer that starts on the wrong route may cost.
+const WRONG_ROUTE_US: u64 = 6_000_000;
+/// How many times slower the detours around a sufficient link are.
+const DETOUR_SLOWDOWN: u64 = 5;
 
 /// The quality of the follower's link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Link {
-    /// It carries more than the writes.
+    /// It carries more than the writes, but only from the leader. A detour carries less.
     Sufficient,
-    /// It carries as much, but stalls every snapshot from the leader. The probes keep working.
+    /// It carries as much, from every node. The leader's has outages, which stall transfers.
     Flapping,
     /// It carries less than the writes.
     Insufficient,
@@ -110,7 +114,6 @@ pub(super) struct SlowMember {
     leader: NodeId,
     member: NodeId,
     started_us: u64,
-    next_flap_us: u64,
     next_check_us: u64,
     has_been_ready: bool,
     /// The number of large writes that have been acknowledged.
@@ -131,6 +134,11 @@ impl SlowMember {
         let fault = |kind, strength| Fault { kind, node: member, peer: member, strength };
         let narrow_link = fault(Kind::NarrowLink, plan.link_bytes_per_s / NARROW_BYTES_PER_S_STEP);
         faults.begin(world, &mut checkers.conditions, narrow_link, LENGTH_MS * 1_000);
+        if plan.link == Link::Sufficient {
+            for relay in world.ids().into_iter().filter(|id| *id != leader) {
+                world.links.set_bandwidth(relay, member, plan.link_bytes_per_s / DETOUR_SLOWDOWN);
+            }
+        }
 
         // A member that cannot keep up falls behind by itself, while it is reading the log.
         if plan.can_keep_up() {
@@ -146,7 +154,6 @@ impl SlowMember {
             leader,
             member,
             started_us,
-            next_flap_us: started_us,
             next_check_us: started_us,
             has_been_ready: false,
             writes,
@@ -161,19 +168,24 @@ impl SlowMember {
         }
         self.next_check_us += CHECK_INTERVAL_US;
 
-        if self.plan.link == Link::Flapping && world.now_us >= self.next_flap_us {
-            self.next_flap_us += FLAP_INTERVAL_US;
-            self.stall_snapshot(world);
-        }
-
+        self.update_link(world, elapsed_us);
         self.check_member(world, elapsed_us, checkers);
         self.check_others(world, elapsed_us, checkers);
     }
 
-    /// Once the member has the state, a stall would hit the large writes instead.
-    fn stall_snapshot(&self, world: &World) {
-        let member = world.node(self.member);
-        if member.is_some_and(|node| node.local().get(BUSY_PATH).is_none()) {
+    /// Cuts or repairs the link between the leader and the member. It ends up repaired.
+    fn update_link(&self, world: &World, elapsed_us: u64) {
+        let is_last_check = elapsed_us + CHECK_INTERVAL_US > LENGTH_MS * 1_000;
+        let is_cut = match self.plan.link {
+            Link::Sufficient => elapsed_us < AWAY_MS * 1_000 + RELAY_LEAD_US,
+            Link::Flapping => elapsed_us / OUTAGE_US % 2 == 1 && !is_last_check,
+            Link::Insufficient => false,
+        };
+
+        for (from, to) in [(self.leader, self.member), (self.member, self.leader)] {
+            world.links.set_cut(from, to, is_cut);
+        }
+        if is_cut {
             world.links.break_transfers(self.leader, self.member, true);
         }
     }
@@ -189,11 +201,10 @@ impl SlowMember {
         }
 
         let transfer_us = self.plan.transfer_us();
-        let failures_us = if self.plan.link == Link::Flapping { FAILED_ATTEMPTS_US } else { 0 };
         if world.is_ready(self.member) {
             self.has_been_ready = true;
             checkers.record(Moment::MemberCatchesUp);
-        } else if returned_us > failures_us + TRANSFERS_MAX * transfer_us + MARGIN_US {
+        } else if returned_us > WRONG_ROUTE_US + TRANSFERS_MAX * transfer_us + MARGIN_US {
             checkers.history.violation(format!(
                 "node {} has not caught up after {}, although a transfer takes {}",
                 self.member,

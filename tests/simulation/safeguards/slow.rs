@@ -202,33 +202,80 @@ fn a_snapshot_arrives_over_a_link_that_flaps() {
 }
 
 #[test]
-fn a_snapshot_takes_a_relay_after_its_link_has_broken_a_transfer() {
+fn a_snapshot_takes_a_relay_once_its_link_is_down() {
     let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
     for from in [leader, other] {
         world.links.set_bandwidth(from, lagging, 100_000);
     }
     start_direct_transfer(&mut world, lagging, other);
 
-    // A transfer takes 10 s. The probes keep working, so the link is never in doubt.
-    for _ in 0..8 {
-        pass(&mut world, 4_500);
+    // A transfer takes 10 s, so only one that starts in the first outage can finish in time.
+    for _ in 0..2 {
+        pass(&mut world, 3_000);
+        set_cut(&world, leader, lagging, true);
         world.links.break_transfers(leader, lagging, true);
+        pass(&mut world, 3_500);
+        set_cut(&world, leader, lagging, false);
     }
-    assert!(has_caught_up(&world, lagging));
+    within(&mut world, 4_500, "the node has caught up", |world| has_caught_up(world, lagging));
+}
+
+/// Like [`start_with_lagging_follower`]. A transfer takes 10 s, but 50 s through the third node.
+fn start_with_narrow_relay() -> (World, [NodeId; 3]) {
+    let (world, nodes @ [leader, lagging, other]) = start_with_lagging_follower();
+    world.links.set_bandwidth(leader, lagging, 100_000);
+    world.links.set_bandwidth(other, lagging, 20_000);
+    (world, nodes)
 }
 
 #[test]
 fn a_snapshot_keeps_its_link_after_a_reset() {
-    let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
-    world.links.set_bandwidth(leader, lagging, 100_000);
-    world.links.set_bandwidth(other, lagging, 40_000);
+    let (mut world, [leader, lagging, other]) = start_with_narrow_relay();
     start_direct_transfer(&mut world, lagging, other);
 
     pass(&mut world, 4_500);
     world.links.break_transfers(leader, lagging, false);
-
-    // A transfer takes 10 s, but 25 s through the relay.
     within(&mut world, 15_000, "the node has caught up", |world| has_caught_up(world, lagging));
+}
+
+#[test]
+fn a_snapshot_keeps_its_link_after_its_receiver_has_paused() {
+    for pause_ms in sample([5_000, 3_000, 8_000]) {
+        let (mut world, [_, lagging, other]) = start_with_narrow_relay();
+        start_direct_transfer(&mut world, lagging, other);
+
+        pass(&mut world, 4_500);
+        world.pause(lagging);
+        pass(&mut world, pause_ms);
+        world.resume(lagging, true);
+        within(&mut world, 25_000, "the node has caught up", |it| has_caught_up(it, lagging));
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_its_link_after_its_receiver_has_lost_power() {
+    for away_ms in sample([4_000, 2_500, 5_200]) {
+        let (mut world, [_, lagging, other]) = start_with_narrow_relay();
+        start_direct_transfer(&mut world, lagging, other);
+
+        pass(&mut world, 4_500);
+        world.crash(lagging, 0, true);
+        pass(&mut world, away_ms);
+        world.boot(lagging);
+        within(&mut world, 25_000, "the node has caught up", |it| has_caught_up(it, lagging));
+    }
+}
+
+#[test]
+fn a_snapshot_leaves_a_relay_that_has_only_found_the_member_first() {
+    let (mut world, [leader, lagging, _]) = start_with_narrow_relay();
+    set_cut(&world, leader, lagging, true);
+    world.boot(lagging);
+    pass(&mut world, 3_000);
+    assert!(has_detour(&mut world, leader, lagging));
+
+    set_cut(&world, leader, lagging, false);
+    within(&mut world, 20_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
 #[test]

@@ -53,6 +53,13 @@ impl Router {
         }
     }
 
+    /// Returns whether the route to `to` returns to a working direct link about as soon as it can.
+    /// Waits until that is known.
+    pub(in crate::peer) async fn is_detour_brief(&self, to: NodeId) -> bool {
+        let returned = self.wait_for_link(to, |link| !link.route.is_detour() && !link.is_broken());
+        timeout(2 * self.timing.link_return, returned).await.is_ok()
+    }
+
     /// Waits until the direct link is the better route again: it has worked for `delay`, or it
     /// works and the detour does not.
     async fn wait_until_repaired(&self, to: NodeId, delay: Duration) {

@@ -35,6 +35,11 @@ impl Route {
     pub(in crate::peer) fn is_detour(&self) -> bool {
         !self.hops.is_empty()
     }
+
+    /// Returns whether it leads through another node. A callback is a detour, but does not.
+    pub(in crate::peer) fn has_relays(&self) -> bool {
+        self.hops.len() > 1
+    }
 }
 
 /// This node's link to one member.

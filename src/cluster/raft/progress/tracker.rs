@@ -11,7 +11,7 @@ use roost_net::clock::Clock;
 use super::member::{MemberProgress, SnapshotTransfer};
 use super::{CompactionPlan, LogView, ReplicationReport};
 use crate::ordered_watch;
-use crate::peer::Loss;
+use crate::peer::Reroute;
 
 /// The shortest interval between two samples of the commit index, in milliseconds, which bounds
 /// their number.
@@ -41,15 +41,8 @@ struct TrackerState {
     /// The highest index that openraft has been asked to purge. It never takes that back.
     scheduled_purge: Option<u64>,
     last_transfer_id: u64,
-    /// The members whose last transfer has lost its connection.
-    lost_transfers: BTreeMap<NodeId, Retry>,
-}
-
-/// The route of the next attempt, after a transfer has lost its connection.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Retry {
-    Direct,
-    Relayed,
+    /// The members whose next snapshot has to go through a relay.
+    relay_requests: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Copy)]
@@ -85,7 +78,7 @@ impl TrackerState {
         // openraft can start a transfer before its metrics show the member, or the new leader.
         let is_member = |node| log.matched.as_ref().is_some_and(|it| it.contains_key(&node));
         self.members.retain(|node, member| is_member(*node) || member.transfer.is_some());
-        self.lost_transfers.retain(|node, _| is_member(*node));
+        self.relay_requests.retain(|node| is_member(*node));
         let Some(matched) = &log.matched else {
             self.commits.clear();
             return;
@@ -128,29 +121,10 @@ impl ProgressTracker {
         member.is_some_and(|it| it.is_paused(state.write_bytes_per_s(), self.clock.now_ms()))
     }
 
-    /// Records whether a transfer over the usual route to `node` has lost its connection, and how.
-    pub(in crate::raft) fn record_transfer_loss(&self, node: NodeId, loss: Option<Loss>) {
-        let lost_transfers = &mut self.state.lock().lost_transfers;
-        let is_repeated = lost_transfers.remove(&node).is_some();
-
-        let retry = match loss {
-            None => return,
-            // The member may merely have restarted.
-            Some(Loss::Closed) if !is_repeated => Retry::Direct,
-            Some(_) => Retry::Relayed,
-        };
-        lost_transfers.insert(node, retry);
-    }
-
     /// Returns whether the next snapshot for `node` has to go through a relay. That applies to a
     /// single attempt.
     pub(in crate::raft) fn take_relay_request(&self, node: NodeId) -> bool {
-        let lost_transfers = &mut self.state.lock().lost_transfers;
-        let is_requested = lost_transfers.get(&node) == Some(&Retry::Relayed);
-        if is_requested {
-            lost_transfers.remove(&node);
-        }
-        is_requested
+        self.state.lock().relay_requests.remove(&node)
     }
 
     /// Records that a snapshot of `bytes`, which covers the log up to `index`, is being sent to
@@ -266,6 +240,14 @@ impl TransferGuard {
 
     pub(in crate::raft) fn record_sent(&self, bytes: usize) {
         self.with_member(|member, now_ms| member.record_sent(bytes as u64, now_ms));
+    }
+
+    /// Ends the transfer, so that the next one can take another route.
+    pub(in crate::raft) fn reroute(&self, reroute: Reroute) {
+        self.with_member(|member, _| member.cancel_transfer());
+        if reroute == Reroute::ToRelay {
+            self.tracker.state.lock().relay_requests.insert(self.node);
+        }
     }
 
     /// Ends the transfer, which has succeeded.
