@@ -43,12 +43,14 @@ impl Dialer {
 
         if !router.route(self.to).has_relays() {
             self.wait_for_outage(last_received).await;
-            Reroute::ToRelay
-        } else if router.is_detour_brief(self.to).await {
-            Reroute::ToDirectLink
-        } else {
-            pending().await
+            return Reroute::ToRelay;
         }
+
+        // The last probe of a busy link can be seconds old, so check that it still works.
+        if router.is_detour_brief(self.to).await && self.can_connect_directly().await {
+            return Reroute::ToDirectLink;
+        }
+        pending().await
     }
 
     /// Waits until the stream is silent because of its link, rather than because of the member.
@@ -68,9 +70,12 @@ impl Dialer {
     /// Returns whether a new connection can be opened through a relay, but not directly.
     async fn is_relay_needed(&self) -> bool {
         let Some(relayed) = self.through_relay() else { return false };
-        let direct = Dialer { routing: Routing::Direct, ..self.clone() };
 
         // In the opposite order, a member that returns in between would look like a broken link.
-        relayed.dial(None).await.is_ok() && direct.dial(None).await.is_err()
+        relayed.dial(None).await.is_ok() && !self.can_connect_directly().await
+    }
+
+    async fn can_connect_directly(&self) -> bool {
+        Dialer { routing: Routing::Direct, ..self.clone() }.dial(None).await.is_ok()
     }
 }

@@ -279,6 +279,23 @@ fn a_snapshot_leaves_a_relay_that_has_only_found_the_member_first() {
 }
 
 #[test]
+fn a_snapshot_does_not_leave_its_relay_for_a_link_that_is_down_again() {
+    let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
+    world.links.set_bandwidth(other, lagging, 100_000);
+    set_cut(&world, leader, lagging, true);
+    world.boot(lagging);
+
+    // The node has to be confirmed through the relay before it accepts a snapshot.
+    pass(&mut world, 8_000);
+
+    // The probes of the busy link do not notice the second outage before the detour ends.
+    set_cut(&world, leader, lagging, false);
+    pass(&mut world, 2_500);
+    set_cut(&world, leader, lagging, true);
+    within(&mut world, 9_000, "the node has caught up", |world| has_caught_up(world, lagging));
+}
+
+#[test]
 fn a_link_that_keeps_flapping_stops_interrupting_writes() {
     let (mut world, [leader, follower, _]) = start_cluster(1);
     let flap = |world: &mut World| {
