@@ -154,20 +154,20 @@ impl Peer {
         }
     }
 
-    /// Returns a handle whose connections avoid the direct link, even if that seems to work.
-    /// Returns `None` if there is no other path.
-    pub(crate) fn through_relay(&self) -> Option<Peer> {
-        let dialer = self.shared.dialer.through_relay()?;
+    /// Returns a handle whose connections take a relay, if the direct link has recently flapped
+    /// during a long transfer and there is another path.
+    pub(crate) fn around_flapping_link(&self) -> Option<Peer> {
+        let dialer = self.shared.dialer.around_flapping_link()?;
         Some(Peer::with_dialer(dialer, &self.shared.shutdown))
     }
 
     /// Waits until the long transfer that has just been opened with `receiver` should start over on
-    /// another route. Usually, that never happens.
+    /// another route, and closes its connection. Usually, that never happens.
     pub(crate) fn wait_for_reroute(
         &self,
         receiver: &StreamReceiver,
     ) -> impl Future<Output = Reroute> + use<'_> {
-        self.shared.dialer.wait_for_reroute(receiver.last_received())
+        self.shared.dialer.wait_for_reroute(receiver.monitor())
     }
 
     /// Returns whether new connections take a detour.

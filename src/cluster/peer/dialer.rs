@@ -96,13 +96,6 @@ impl Dialer {
         initiate_handshake(io, &self.identity, self.to, stream).await
     }
 
-    /// See [`Peer::through_relay`](super::Peer::through_relay).
-    pub(super) fn through_relay(&self) -> Option<Dialer> {
-        let Routing::Current(router) = &self.routing else { return None };
-        let hops = router.indirect_path(self.to)?;
-        Some(Dialer { routing: Routing::Fixed(router.clone(), hops), ..self.clone() })
-    }
-
     /// Returns the route that a connection would take now, if this dialer follows one.
     pub(super) fn route(&self) -> Option<Route> {
         match &self.routing {

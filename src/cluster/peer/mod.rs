@@ -52,7 +52,6 @@ pub use handshake::{Hello, NodeIdentity, PROTOCOL_VERSION};
 pub use message::{CallKind, PeerError};
 pub use net::{Acceptor, Net, TcpNet};
 pub(crate) use rejection::CallRejection;
-pub(crate) use reroute::Reroute;
 pub(crate) use routing::Router;
 pub use secret::Secret;
 pub use server::{Handler, serve};

@@ -56,20 +56,25 @@ pub struct StreamReceiver {
     buffered: VecDeque<Bytes>,
     is_finished: bool,
     failure: Arc<OnceLock<PeerError>>,
-    last_received: LastReceived,
+    monitor: StreamMonitor,
 }
 
-/// When a stream last received a frame, including a ping. Clones share the time.
+/// Observes the connection of a stream while its halves are in use, and can close it.
 #[derive(Clone)]
-pub(super) struct LastReceived(Arc<Mutex<Instant>>);
+pub(super) struct StreamMonitor {
+    last_received: Arc<Mutex<Instant>>,
+    abandoned: CancellationToken,
+}
 
-impl LastReceived {
-    pub(super) fn get(&self) -> Instant {
-        *self.0.lock()
+impl StreamMonitor {
+    /// Returns when the last frame arrived, including pings.
+    pub(super) fn last_received(&self) -> Instant {
+        *self.last_received.lock()
     }
 
-    fn record(&self) {
-        *self.0.lock() = Instant::now();
+    /// Closes the connection, and discards what is queued on it.
+    pub(super) fn abandon(&self) {
+        self.abandoned.cancel();
     }
 }
 
@@ -97,8 +102,8 @@ impl StreamReceiver {
         self.buffered.pop_front().map(Ok)
     }
 
-    pub(super) fn last_received(&self) -> LastReceived {
-        self.last_received.clone()
+    pub(super) fn monitor(&self) -> StreamMonitor {
+        self.monitor.clone()
     }
 }
 
@@ -121,14 +126,21 @@ pub(super) fn start(
         outbox(if is_short { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
     let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
-    let last_received = LastReceived(Arc::new(Mutex::new(Instant::now())));
+
+    // A snapshot has its own rules for changing its route, in `reroute`.
+    let abandoned = match kind {
+        CallKind::Snapshot => CancellationToken::new(),
+        _ => opened.abandoned.child_token(),
+    };
+    let monitor = StreamMonitor { last_received: Arc::new(Mutex::new(Instant::now())), abandoned };
+
     let sender = StreamSender { outbox, failure: failure.clone() };
     let receiver = StreamReceiver {
         incoming,
         buffered: VecDeque::new(),
         is_finished: false,
         failure: failure.clone(),
-        last_received: last_received.clone(),
+        monitor: monitor.clone(),
     };
 
     tasks.spawn(boxed(async move {
@@ -136,15 +148,12 @@ pub(super) fn start(
         // as they see a channel close.
         let mut queue = queue;
         let events = events;
-        let abandoned = opened.abandoned.clone();
 
-        // A snapshot has its own rules for changing its route, in `reroute`.
-        let follows_route = kind != CallKind::Snapshot;
         let error = tokio::select! {
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),
-            () = abandoned.cancelled(), if follows_route => Some(PeerError::rerouted()),
-            result = run(opened, &mut queue, &events, &last_received) => result.err(),
+            () = monitor.abandoned.cancelled() => Some(PeerError::rerouted()),
+            result = run(opened, &mut queue, &events, &monitor) => result.err(),
         };
         if let Some(error) = error {
             failure.get_or_init(|| error);
@@ -157,11 +166,11 @@ async fn run(
     opened: Established,
     queue: &mut Queue,
     events: &mpsc::Sender<StreamEvent>,
-    last_received: &LastReceived,
+    monitor: &StreamMonitor,
 ) -> Result<(), PeerError> {
     let Established { mut reader, mut writer, .. } = opened;
     let ended = CancellationToken::new();
-    let reading = read(&mut reader, events, &ended, last_received);
+    let reading = read(&mut reader, events, &ended, monitor);
     tokio::try_join!(reading, write(&mut writer, queue, events, &ended))?;
     Ok(())
 }
@@ -172,7 +181,7 @@ async fn read<R: AsyncRead + Unpin>(
     reader: &mut FrameReader<R>,
     events: &mpsc::Sender<StreamEvent>,
     ended: &CancellationToken,
-    last_received: &LastReceived,
+    monitor: &StreamMonitor,
 ) -> Result<(), PeerError> {
     loop {
         let mut body = match reader.next().await {
@@ -181,7 +190,7 @@ async fn read<R: AsyncRead + Unpin>(
             }
             body => Some(body?),
         };
-        last_received.record();
+        *monitor.last_received.lock() = Instant::now();
 
         // Collect every frame that is already buffered into one batch.
         let mut items = Vec::new();

@@ -79,7 +79,7 @@ pub(super) async fn send(
     let index = meta.last_log_id.map_or(0, |id| id.index);
     let bytes = stored.bytes();
 
-    let relayed = progress.take_relay_request(node).then(|| peer.through_relay()).flatten();
+    let relayed = peer.around_flapping_link();
     let peer = relayed.as_ref().unwrap_or(peer);
 
     let (sender, mut receiver) = peer.open_stream(CallKind::Snapshot).await?;
@@ -107,7 +107,7 @@ pub(super) async fn send(
         biased;
         response = exchange => response,
         reroute = reroute => {
-            transfer.reroute(reroute);
+            transfer.cancel();
             Err(reroute.to_string())
         }
     };

@@ -50,6 +50,10 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     20,
     // A link broke every snapshot but passed its probes, so no snapshot took a detour.
     32,
+    // A single outage moved a snapshot to a narrow relay for good.
+    56,
+    // A snapshot left its relay for a link that was known to flap.
+    320,
 ];
 
 /// A search of this many seeds must have every dangerous moment.

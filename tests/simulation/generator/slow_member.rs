@@ -46,8 +46,13 @@ const WRITE_DELAY_US_MAX: u64 = 2_000_000;
 const CHECK_INTERVAL_US: u64 = 1_000_000;
 /// How long a flapping link is down, and how long it works in between.
 const OUTAGE_US: u64 = 3_000_000;
+/// What a flapping link may cost in addition. It takes two outages to notice it, and the first
+/// transfer can start right after one.
+const FLAPPING_US: u64 = 2 * 2 * OUTAGE_US;
 /// How much earlier a returning member is reached through a relay than over a sufficient link.
 const RELAY_LEAD_US: u64 = 3_000_000;
+/// When such a link has its only outage after that, which is during the transfer.
+const SINGLE_OUTAGE_AT_US: u64 = 11_000_000;
 /// What a transfer that starts on the wrong route may cost.
 const WRONG_ROUTE_US: u64 = 6_000_000;
 /// How many times slower the detours around a sufficient link are.
@@ -58,7 +63,8 @@ const DETOUR_SLOWDOWN: u64 = 5;
 pub(super) enum Link {
     /// It carries more than the writes, but only from the leader. A detour carries less.
     Sufficient,
-    /// It carries as much, from every node. The leader's has outages, which stall transfers.
+    /// It carries as much, from every node. Until the member has the state, the one from the
+    /// leader has outages, which stall transfers.
     Flapping,
     /// It carries less than the writes.
     Insufficient,
@@ -176,9 +182,15 @@ impl SlowMember {
     /// Cuts or repairs the link between the leader and the member. It ends up repaired.
     fn update_link(&self, world: &World, elapsed_us: u64) {
         let is_last_check = elapsed_us + CHECK_INTERVAL_US > LENGTH_MS * 1_000;
+        let has_state =
+            world.node(self.member).is_some_and(|node| node.local().get(BUSY_PATH).is_some());
         let is_cut = match self.plan.link {
-            Link::Sufficient => elapsed_us < AWAY_MS * 1_000 + RELAY_LEAD_US,
-            Link::Flapping => elapsed_us / OUTAGE_US % 2 == 1 && !is_last_check,
+            Link::Sufficient => {
+                let returned_us = elapsed_us.saturating_sub(AWAY_MS * 1_000);
+                returned_us < RELAY_LEAD_US
+                    || (SINGLE_OUTAGE_AT_US..SINGLE_OUTAGE_AT_US + OUTAGE_US).contains(&returned_us)
+            }
+            Link::Flapping => elapsed_us / OUTAGE_US % 2 == 1 && !is_last_check && !has_state,
             Link::Insufficient => false,
         };
 
@@ -201,10 +213,12 @@ impl SlowMember {
         }
 
         let transfer_us = self.plan.transfer_us();
+        let flapping_us = if self.plan.link == Link::Flapping { FLAPPING_US } else { 0 };
+        let limit_us = WRONG_ROUTE_US + flapping_us + TRANSFERS_MAX * transfer_us + MARGIN_US;
         if world.is_ready(self.member) {
             self.has_been_ready = true;
             checkers.record(Moment::MemberCatchesUp);
-        } else if returned_us > WRONG_ROUTE_US + TRANSFERS_MAX * transfer_us + MARGIN_US {
+        } else if returned_us > limit_us {
             checkers.history.violation(format!(
                 "node {} has not caught up after {}, although a transfer takes {}",
                 self.member,

@@ -202,15 +202,15 @@ fn a_snapshot_arrives_over_a_link_that_flaps() {
 }
 
 #[test]
-fn a_snapshot_takes_a_relay_once_its_link_is_down() {
+fn a_snapshot_takes_a_relay_once_its_link_is_down_again() {
     let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
     for from in [leader, other] {
         world.links.set_bandwidth(from, lagging, 100_000);
     }
     start_direct_transfer(&mut world, lagging, other);
 
-    // A transfer takes 10 s, so only one that starts in the first outage can finish in time.
-    for _ in 0..2 {
+    // A transfer takes 10 s, so only one that starts in the second outage can finish in time.
+    for _ in 0..3 {
         pass(&mut world, 3_000);
         set_cut(&world, leader, lagging, true);
         world.links.break_transfers(leader, lagging, true);
@@ -235,6 +235,18 @@ fn a_snapshot_keeps_its_link_after_a_reset() {
 
     pass(&mut world, 4_500);
     world.links.break_transfers(leader, lagging, false);
+    within(&mut world, 15_000, "the node has caught up", |world| has_caught_up(world, lagging));
+}
+
+#[test]
+fn a_snapshot_keeps_its_link_after_a_single_outage() {
+    let (mut world, [leader, lagging, other]) = start_with_narrow_relay();
+    start_direct_transfer(&mut world, lagging, other);
+
+    pass(&mut world, 3_000);
+    set_cut(&world, leader, lagging, true);
+    pass(&mut world, 3_500);
+    set_cut(&world, leader, lagging, false);
     within(&mut world, 15_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 

@@ -60,6 +60,26 @@ impl Router {
         timeout(2 * self.timing.link_return, returned).await.is_ok()
     }
 
+    /// Records that a long transfer has found the direct link to `to` down.
+    pub(in crate::peer) fn record_outage(&self, to: NodeId) {
+        let now = Instant::now();
+        self.update_link(to, |link| {
+            if self.is_recent(link.last_outage.replace(now)) {
+                link.last_repeated_outage = Some(now);
+            }
+        });
+    }
+
+    /// Returns whether long transfers have recently found the direct link to `to` down repeatedly.
+    pub(in crate::peer) fn is_flapping(&self, to: NodeId) -> bool {
+        let state = self.state.borrow();
+        self.is_recent(state.links.get(&to).and_then(|link| link.last_repeated_outage))
+    }
+
+    fn is_recent(&self, outage: Option<Instant>) -> bool {
+        outage.is_some_and(|at| at.elapsed() < self.timing.link_return * RETURN_FACTOR_MAX)
+    }
+
     /// Waits until the direct link is the better route again: it has worked for `delay`, or it
     /// works and the detour does not.
     async fn wait_until_repaired(&self, to: NodeId, delay: Duration) {

@@ -56,6 +56,10 @@ pub(super) struct LinkState {
     broken_since: Option<Instant>,
     /// The durations of the latest successful probes on the direct link, oldest first.
     round_trips: VecDeque<Duration>,
+    /// When a long transfer last found the direct link down, while a relay worked.
+    pub(super) last_outage: Option<Instant>,
+    /// When that last happened soon after another outage.
+    pub(super) last_repeated_outage: Option<Instant>,
     /// Whether the member runs a version that supports tunnels.
     pub(super) supports_tunnels: bool,
 
@@ -82,6 +86,8 @@ impl LinkState {
             connect_fault: None,
             broken_since: None,
             round_trips: VecDeque::new(),
+            last_outage: None,
+            last_repeated_outage: None,
             supports_tunnels: false,
             needs_callbacks: false,
             offered_callbacks_at: None,

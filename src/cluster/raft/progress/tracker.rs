@@ -11,7 +11,6 @@ use roost_net::clock::Clock;
 use super::member::{MemberProgress, SnapshotTransfer};
 use super::{CompactionPlan, LogView, ReplicationReport};
 use crate::ordered_watch;
-use crate::peer::Reroute;
 
 /// The shortest interval between two samples of the commit index, in milliseconds, which bounds
 /// their number.
@@ -41,8 +40,6 @@ struct TrackerState {
     /// The highest index that openraft has been asked to purge. It never takes that back.
     scheduled_purge: Option<u64>,
     last_transfer_id: u64,
-    /// The members whose next snapshot has to go through a relay.
-    relay_requests: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Copy)]
@@ -78,7 +75,6 @@ impl TrackerState {
         // openraft can start a transfer before its metrics show the member, or the new leader.
         let is_member = |node| log.matched.as_ref().is_some_and(|it| it.contains_key(&node));
         self.members.retain(|node, member| is_member(*node) || member.transfer.is_some());
-        self.relay_requests.retain(|node| is_member(*node));
         let Some(matched) = &log.matched else {
             self.commits.clear();
             return;
@@ -119,12 +115,6 @@ impl ProgressTracker {
         let state = self.state.lock();
         let member = state.members.get(&node);
         member.is_some_and(|it| it.is_paused(state.write_bytes_per_s(), self.clock.now_ms()))
-    }
-
-    /// Returns whether the next snapshot for `node` has to go through a relay. That applies to a
-    /// single attempt.
-    pub(in crate::raft) fn take_relay_request(&self, node: NodeId) -> bool {
-        self.state.lock().relay_requests.remove(&node)
     }
 
     /// Records that a snapshot of `bytes`, which covers the log up to `index`, is being sent to
@@ -242,12 +232,9 @@ impl TransferGuard {
         self.with_member(|member, now_ms| member.record_sent(bytes as u64, now_ms));
     }
 
-    /// Ends the transfer, so that the next one can take another route.
-    pub(in crate::raft) fn reroute(&self, reroute: Reroute) {
+    /// Ends the transfer, which is about to start over on another route.
+    pub(in crate::raft) fn cancel(&self) {
         self.with_member(|member, _| member.cancel_transfer());
-        if reroute == Reroute::ToRelay {
-            self.tracker.state.lock().relay_requests.insert(self.node);
-        }
     }
 
     /// Ends the transfer, which has succeeded.
