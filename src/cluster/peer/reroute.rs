@@ -4,7 +4,7 @@
 //! delays the probes of a slow link. There are two exceptions:
 //!
 //! - The direct link flaps, while a relay reaches the member. The rare probes of a busy link can
-//!   miss every outage, and the transfer would fail again and again.
+//!   miss every outage, and the transfer would keep failing.
 //! - The transfer has started on a detour that ends right away. A member that joins or returns is
 //!   often reached through a relay first, although its direct link works.
 //!
