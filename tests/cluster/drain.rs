@@ -10,7 +10,9 @@ use roost::types::{AclId, CreateMode, Data, Op, SessionId, Txn};
 use roost::watch::{Filter, WatchKind, WatchMode};
 
 use crate::harness::{Cluster, Setup, in_time, until};
-use crate::ops::{create, create_as, must_succeed, open_session, path, request, session_request};
+use crate::ops::{
+    create, create_as, must_succeed, open_session, path, request, session_request, set,
+};
 
 const PROVIDERS: &str = "/services/web/providers";
 const PROVIDER: &str = r#"{"host":"10.0.0.5","port":80,"weight":3,"status":"up"}"#;
@@ -116,6 +118,53 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     cluster.crash(3, 0).await;
     let progress = nodes[0].instances().drain_progress(&draining).await;
     assert_eq!((progress.notified, progress.unknown), (2, vec![3]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fired() {
+    const POLICY: &str = "/roost/policies/notify/calm";
+
+    for (exempt, is_delivered) in [(r#"["drain"]"#, true), ("[]", false)] {
+        let cluster = Cluster::start(1, Setup { seed: 97, ..Setup::default() }).await;
+        register_provider(&cluster).await;
+        let node = cluster.node(1);
+
+        for folder in ["/roost", "/roost/policies", "/roost/policies/notify"] {
+            if node.local().get(folder).is_none() {
+                must_succeed(&node, request(create(folder, b""))).await;
+            }
+        }
+        let policy = format!(
+            r#"{{"set_by":"a test","reason":"flapping","expires_at_ms":1,"pattern":"/services/**",
+                "ratio_permille":100,"wave_interval_ms":60000,"exempt":{exempt}}}"#
+        );
+        must_succeed(&node, request(create_as(POLICY, policy, CreateMode::Ttl(600_000)))).await;
+
+        // Returns how many notifications have arrived, without a read that would flush them.
+        let channel = node.open_channel(Vec::new()).unwrap();
+        let count_notifications = || {
+            let mut inbox = Inbox::default();
+            channel.poll(&mut inbox, true, |_, _, mut watches| {
+                watches.add(&path("/services/web/a"), WatchMode::Data).unwrap();
+                ((), false)
+            });
+            inbox.notices.len()
+        };
+        let change = || {
+            must_succeed(&node, request(set(&format!("{PROVIDERS}/a"), PROVIDER.as_bytes(), None)))
+        };
+
+        // The first change uses up the consumer's wave, so the second one is held back.
+        count_notifications();
+        change().await;
+        count_notifications();
+        change().await;
+
+        let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
+        let progress = node.instances().drain_progress(&draining).await;
+        assert_eq!((progress.notified, progress.lagging), (0, 1), "{exempt}");
+        assert_eq!(count_notifications() > 0, is_delivered, "{exempt}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Serialize};
 
 use roost_core::limits::{DRAIN_CONSUMERS_MAX, DRAINS_MAX, SMALL_DRAINS_MAX, SUBSCRIPTIONS_MAX};
-use roost_core::registry::{NativePath, is_health_path};
+use roost_core::registry::is_health_path;
 use roost_core::system::Drain;
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
 use roost_core::watch::{Change, Hub, SubscriberId, WatcherId};
 
 use super::channels::ChannelTable;
+use super::notify::one_time_watch_paths;
 use super::receipts::Receipts;
 
 /// How many of one node's consumers know of a drain. Nodes send this to each other, so the order of
@@ -108,19 +109,15 @@ impl Drains {
 
             // A one-time watch does not fire again while its notification is delayed, but that
             // pending notification will inform the client too.
-            let affected: HashSet<&str> = events
+            let affected: HashSet<ZnodePath> = events
                 .iter()
                 .filter(|event| !is_system_path(&event.path))
-                .flat_map(|event| {
-                    // Curator consumers watch the service itself.
-                    let service = NativePath::parse(event.path.as_str()).map(|own| own.service);
-                    event.path.self_and_ancestors().take(2).chain(service)
-                })
+                .flat_map(|event| one_time_watch_paths(&event.path))
                 .collect();
             let mut notified = channels.channels_with_notices(
                 zxid,
                 |path| !is_system_path(path),
-                |path| affected.contains(path.as_str()),
+                |path| affected.contains(path),
             );
 
             // The candidates in an election keep seeing each other, so they do not notice a drain.

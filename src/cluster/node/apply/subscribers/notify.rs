@@ -64,9 +64,7 @@ impl SubscriberState {
             // A one-time watch that has already fired will not fire again for this change, so its
             // delayed notification must be released instead.
             let exempt = waves.iter().zip(&events).filter(|(waves, _)| waves.is_none());
-            let paths =
-                exempt.flat_map(|(_, event)| [Some(event.path.clone()), event.path.parent()]);
-            self.urgent.extend(paths.flatten());
+            self.urgent.extend(exempt.flat_map(|(_, event)| one_time_watch_paths(&event.path)));
         }
 
         let changes_notify_policy = changes_policy(&events, Kind::Notify);
@@ -151,6 +149,15 @@ impl SubscriberState {
         let both = [self.channels.next_due_ms(), self.hub.next_due_ms()];
         both.into_iter().flatten().min()
     }
+}
+
+/// Returns the paths of the one-time watches through which clients learn of a change at `path`.
+/// Curator consumers watch a provider at another path, and its service instead of its parent.
+pub(super) fn one_time_watch_paths(path: &ZnodePath) -> impl Iterator<Item = ZnodePath> {
+    let native = NativePath::parse(path.as_str());
+    let service = native.and_then(|native| ZnodePath::parse(native.service).ok());
+    let entry = native.and_then(|native| ZnodePath::parse(&native.curator_path()?).ok());
+    [Some(path.clone()), path.parent(), service, entry].into_iter().flatten()
 }
 
 /// Returns whether `events` set or remove a policy of `kind`.
