@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use roost_core::types::Zxid;
+
 use super::TestApi;
 use super::drain::textbook_api;
 use super::event_ids::RawEvents;
@@ -110,4 +112,57 @@ async fn a_stream_drops_an_instance_whose_list_was_hidden_and_then_deleted() {
     write_as_ann(&api, &format!("PUT /v1/acl{LIST}"), json!({ "acl": only_ann() })).await;
     delete_list(&api).await;
     assert_is_the_public_list(&next_update(&mut stranger).await);
+}
+
+/// Resumes the stream of the providers after `since`, without credentials.
+async fn resume_providers(api: &TestApi, since: Zxid) -> RawEvents {
+    let request = format!("GET /v1/services/web/subscribe?since={since}");
+    RawEvents::open(api, &request, &[], "").await
+}
+
+#[tokio::test]
+async fn a_provider_stream_reports_a_removal_although_a_private_list_has_taken_the_name() {
+    let api = start().await;
+    create_list(&api, Value::Null).await;
+    let since = api.node.local().zxid();
+    delete_list(&api).await;
+    create_list(&api, only_ann()).await;
+
+    let event = resume_providers(&api, since).await.next().await;
+    assert_eq!(event.field("event"), "change");
+    let change: Value = serde_json::from_str(event.field("data")).unwrap();
+    let removal = json!({ "kind": "deleted", "path": format!("{LIST}/private") });
+    assert_eq!(change["changes"], json!([removal]));
+}
+
+#[tokio::test]
+async fn a_provider_stream_drops_an_instance_that_was_hidden_before_its_list_was_deleted() {
+    for hidden in [LIST.to_owned(), format!("{LIST}/private")] {
+        let api = start().await;
+        create_list(&api, Value::Null).await;
+        let since = api.node.local().zxid();
+        write_as_ann(&api, &format!("PUT /v1/acl{hidden}"), json!({ "acl": only_ann() })).await;
+        delete_list(&api).await;
+
+        let mut events = resume_providers(&api, since).await;
+        assert_eq!(events.next().await.field("event"), "reset", "{hidden}");
+        let snapshot = next_update(&mut events).await.to_string();
+        assert!(snapshot.contains("public") && !snapshot.contains("private"), "{snapshot}");
+    }
+}
+
+#[tokio::test]
+async fn a_provider_stream_does_not_learn_of_a_list_that_was_always_private() {
+    let api = start().await;
+    let mut events = resume_providers(&api, api.node.local().zxid()).await;
+    create_list(&api, only_ann()).await;
+    delete_list(&api).await;
+    api.post("/v1/znodes/services/web/providers/later", INSTANCE).await;
+
+    let mut event = events.next().await;
+    while event.field("event") == "progress" {
+        event = events.next().await;
+    }
+    assert_eq!(event.field("event"), "change");
+    assert!(event.field("data").contains("later"), "{}", event.field("data"));
 }

@@ -35,6 +35,8 @@ pub(crate) struct Viewer {
     pub(crate) session: SessionId,
     /// Changes of permissions up to this zxid have been taken into account.
     pub(crate) permissions_checked: Zxid,
+    /// The zxid of the client's last snapshot, or the one from which it has resumed.
+    pub(crate) baseline: Zxid,
 }
 
 /// What a subscriber's current permissions mean for a delivery.
@@ -89,6 +91,7 @@ impl Viewer {
         let may_be_denied = match delivery {
             Delivery::Snapshot { tree, .. } => {
                 self.permissions_checked = tree.zxid();
+                self.baseline = tree.zxid();
                 true
             }
             Delivery::Messages { messages, .. } => {
@@ -108,6 +111,19 @@ impl Viewer {
         } else {
             Review::Deliver
         }
+    }
+
+    /// Returns whether `delivery` removes an instance in another layout that the client may know
+    /// from before it was hidden. Once its list is gone too, `tree` has no trace of that.
+    ///
+    /// Call this before [`Subscription::screen`], which drops such events.
+    pub(crate) fn may_miss_removal(&self, delivery: &Delivery, tree: &Tree) -> bool {
+        let Some(other_layouts) = &self.other_layouts else { return false };
+        let Delivery::Messages { messages, .. } = delivery else { return false };
+
+        let mut events = messages.iter().flat_map(Message::events);
+        tree.last_permission_change() > self.baseline
+            && events.any(|(_, event)| other_layouts.is_hidden_removal(tree, event))
     }
 
     /// Returns whether grants, policies and access control lists allow all of the client's watches.
@@ -331,6 +347,10 @@ impl EventSource for WatchEvents {
                 return false;
             };
             self.progress_after = PROGRESS_INTERVAL;
+            if self.viewer.may_miss_removal(&delivery, &self.node.local()) {
+                self.subscription.reset(ResetReason::Skipped);
+                return true;
+            }
 
             let delivery = self.subscription.screen(delivery, &self.viewer.authority);
             match self.viewer.review(&delivery, &self.node.local()) {

@@ -161,6 +161,7 @@ fn subscribe(
         authority,
         session: caller.session,
         permissions_checked: tree.zxid(),
+        baseline: position.unwrap_or(tree.zxid()),
     };
     if since.is_some() && is_from_other_cluster {
         subscription.reset(ResetReason::NotReached);

@@ -59,8 +59,27 @@ impl OtherLayouts {
             && self.selection.lists(tree).iter().any(is_used)
     }
 
+    /// Returns whether `event` removes an entry of these lists, but must not reach the client.
+    pub(crate) fn is_hidden_removal(&self, tree: &Tree, event: &Event) -> bool {
+        if event.kind != EventKind::Deleted {
+            return false;
+        }
+        let Some((list, list_path)) = tree.layouts().entry_at(&event.path) else { return false };
+
+        let is_visible = || {
+            let may_read = |acl| permits(acl, &self.authority, Perms::READ);
+            may_read(&event.acl)
+                && may_read(&event.parent_acl)
+                && self.is_entry_granted(tree, list_path, &event.path)
+        };
+        self.includes(&list) && !is_visible()
+    }
+
     /// Returns the native data of `entry`, which is at `path`, with overrides and Dubbo rules
-    /// applied. Returns `None` if it is not one of these instances. The caller checks its ACL.
+    /// applied. Returns `None` if it is not one of these instances.
+    ///
+    /// The caller checks the ACLs of the entry and of its list. Those in `tree` do not apply to an
+    /// earlier event, because the list may have been replaced since.
     pub(crate) fn native_data(
         &self,
         tree: &Tree,
@@ -71,8 +90,7 @@ impl OtherLayouts {
         let (list, list_path) = tree.layouts().entry_at(path)?;
         let is_listed = self.includes(&list)
             && list.layout.contains(path.name(), entry.data, entry.owner, entry.is_conditional)
-            && self.may_list(tree, list_path)
-            && tree.may_in_service(&self.authority, path.as_str(), Right::Read);
+            && self.is_entry_granted(tree, list_path, path);
         if !is_listed {
             return None;
         }
@@ -129,16 +147,27 @@ impl OtherLayouts {
         list.layout != LayoutKind::Roost && self.selection.includes_list(list)
     }
 
-    /// Returns whether the client may watch `list`, which may have been deleted since.
+    /// Returns whether the client may watch `list`.
     fn may_list(&self, tree: &Tree, list: &str) -> bool {
+        self.is_list_granted(tree, list)
+            && tree.get(list).is_none_or(|znode| permits(znode.acl(), &self.authority, Perms::READ))
+    }
+
+    /// Returns whether grants and policies let the client see the entry of `list` at `path`.
+    fn is_entry_granted(&self, tree: &Tree, list: &str, path: &ZnodePath) -> bool {
+        self.is_list_granted(tree, list)
+            && tree.may_in_service(&self.authority, path.as_str(), Right::Read)
+    }
+
+    /// Returns whether grants and policies let the client watch `list`.
+    fn is_list_granted(&self, tree: &Tree, list: &str) -> bool {
         let authority = &*self.authority;
 
         // The client gets only instances, so a grant on their name is enough in any folder.
         let is_granted_by_name = tree.access().may_by_name(authority, list, Right::Follow)
             && policy::may_subscribe(tree.policies(), list, Reach::Entries, authority);
 
-        (is_granted_by_name || may_watch(tree, authority, list, WatchKind::ChildrenData))
-            && tree.get(list).is_none_or(|znode| permits(znode.acl(), authority, Perms::READ))
+        is_granted_by_name || may_watch(tree, authority, list, WatchKind::ChildrenData)
     }
 }
 
