@@ -280,14 +280,16 @@ fn a_snapshot_keeps_its_link_after_its_receiver_has_lost_power() {
 
 #[test]
 fn a_snapshot_leaves_a_relay_that_has_only_found_the_member_first() {
-    let (mut world, [leader, lagging, _]) = start_with_narrow_relay();
-    set_cut(&world, leader, lagging, true);
-    world.boot(lagging);
-    pass(&mut world, 3_000);
-    assert!(has_detour(&mut world, leader, lagging));
+    for outage_ms in sample([5_000, 3_000]) {
+        let (mut world, [leader, lagging, _]) = start_with_narrow_relay();
+        set_cut(&world, leader, lagging, true);
+        world.boot(lagging);
+        pass(&mut world, outage_ms);
+        assert!(has_detour(&mut world, leader, lagging));
 
-    set_cut(&world, leader, lagging, false);
-    within(&mut world, 20_000, "the node has caught up", |world| has_caught_up(world, lagging));
+        set_cut(&world, leader, lagging, false);
+        within(&mut world, 20_000, "the node has caught up", |it| has_caught_up(it, lagging));
+    }
 }
 
 #[test]

@@ -18,6 +18,10 @@ use crate::peer::dialer::Routing;
 /// that long starts afresh.
 const RETURN_FACTOR_MAX: u32 = 32;
 
+/// A brief detour lasts at most this many times that first wait: once for the rest of the outage,
+/// once for a probe that was sent during it to fail, and once for the wait itself.
+const BRIEF_DETOUR_FACTOR: u32 = 3;
+
 /// A path over which a probe has succeeded.
 struct Detour {
     hops: Vec<NodeId>,
@@ -57,7 +61,7 @@ impl Router {
     /// Waits until that is known.
     pub(in crate::peer) async fn is_detour_brief(&self, to: NodeId) -> bool {
         let returned = self.wait_for_link(to, |link| !link.route.is_detour() && !link.is_broken());
-        timeout(2 * self.timing.link_return, returned).await.is_ok()
+        timeout(BRIEF_DETOUR_FACTOR * self.timing.link_return, returned).await.is_ok()
     }
 
     /// Records that a long transfer has found the direct link to `to` down.
