@@ -26,6 +26,9 @@ use tokio::sync::mpsc;
 /// The maximum number of unread bytes in one direction of a connection. Beyond this, the writer
 /// blocks.
 const PIPE_BYTES_MAX: usize = 64 << 10;
+/// That limit for the connections of a distant node. TCP widens its window with the round trip, so
+/// distance alone does not make a link narrow.
+const DISTANT_PIPE_BYTES_MAX: usize = 8 * PIPE_BYTES_MAX;
 /// A connection with this many unread bytes is carrying a transfer.
 const TRANSFER_BYTES_MIN: usize = 16 << 10;
 /// The maximum number of connections waiting to be accepted.
@@ -59,6 +62,8 @@ struct State {
     damaging: BTreeSet<NodeId>,
     /// The extra delay of each link `(from, to)`, in µs.
     slow: BTreeMap<(NodeId, NodeId), u64>,
+    /// The node that is far from all others.
+    distant: Option<NodeId>,
     /// The links `(from, to)` whose bandwidth is limited.
     bottlenecks: BTreeMap<(NodeId, NodeId), Bottleneck>,
     /// How long it takes to open a connection, before the nodes' own handshake.
@@ -150,6 +155,7 @@ impl Links {
             narrow: BTreeSet::new(),
             damaging: BTreeSet::new(),
             slow: BTreeMap::new(),
+            distant: None,
             bottlenecks: BTreeMap::new(),
             connect_time: Duration::from_millis(1),
             loss: 0,
@@ -248,6 +254,15 @@ impl Links {
     /// Adds `delay_us` to the latency from `from` to `to`. Zero removes the extra delay.
     pub(crate) fn set_slow(&self, from: NodeId, to: NodeId, delay_us: u64) {
         self.state.lock().slow.insert((from, to), delay_us);
+    }
+
+    /// Puts `node` at a latency of `delay_us` from all nodes with lower IDs.
+    pub(crate) fn set_distant(&self, node: NodeId, delay_us: u64) {
+        self.state.lock().distant = Some(node);
+        for other in 1..node {
+            self.set_slow(node, other, delay_us);
+            self.set_slow(other, node, delay_us);
+        }
     }
 
     /// Limits the bandwidth of the link from `from` to `to`.
@@ -535,7 +550,11 @@ impl AsyncWrite for Stream {
             return Poll::Ready(Err(io::Error::from(io::ErrorKind::BrokenPipe)));
         }
 
-        let len = bytes.len().min(PIPE_BYTES_MAX - pipe.bytes);
+        let distant = self.links.state.lock().distant;
+        let is_distant = distant == Some(pipe.from) || distant == Some(pipe.to);
+        let bytes_max = if is_distant { DISTANT_PIPE_BYTES_MAX } else { PIPE_BYTES_MAX };
+
+        let len = bytes.len().min(bytes_max - pipe.bytes);
         if len == 0 && !bytes.is_empty() {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;

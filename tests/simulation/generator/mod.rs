@@ -54,6 +54,16 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     56,
     // A snapshot left its relay for a link that was known to flap.
     320,
+    // A drain did not wait for a Curator consumer whose notification a wave was holding back.
+    602_518_831,
+    602_518_918,
+    // A stream judged the removal of an instance by the ACL of its list's successor.
+    602_518_840,
+    // A snapshot stayed on a narrow relay, because the probes noticed a repair too late.
+    602_518_904,
+    602_519_096,
+    // Not a fault in roost: the simulated link to a distant node carried less than the writes.
+    602_519_095,
 ];
 
 /// A search of this many seeds must have every dangerous moment.

@@ -128,10 +128,7 @@ impl Run {
             world.run_on(1, require_logins);
         }
         if let Some(distant) = plan.distant_node() {
-            for other in 1..distant {
-                world.links.set_slow(distant, other, plan.distance_ms * 1_000);
-                world.links.set_slow(other, distant, plan.distance_ms * 1_000);
-            }
+            world.links.set_distant(distant, plan.distance_ms * 1_000);
         }
 
         let first_fault_us = match plan.scenes.is_empty() && plan.slow_member.is_none() {
