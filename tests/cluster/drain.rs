@@ -123,8 +123,14 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
 #[tokio::test(start_paused = true)]
 async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fired() {
     const POLICY: &str = "/roost/policies/notify/calm";
+    const ENTRY: &str = "/services/web/a";
 
-    for (exempt, is_delivered) in [(r#"["drain"]"#, true), ("[]", false)] {
+    // A consumer does not see the provider if a Curator instance has the same name.
+    for (exempt, is_shadowed, expected) in [
+        (r#"["drain"]"#, false, (1, true)),
+        ("[]", false, (1, false)),
+        (r#"["drain"]"#, true, (0, false)),
+    ] {
         let cluster = Cluster::start(1, Setup { seed: 97, ..Setup::default() }).await;
         register_provider(&cluster).await;
         let node = cluster.node(1);
@@ -145,14 +151,16 @@ async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fi
         let count_notifications = || {
             let mut inbox = Inbox::default();
             channel.poll(&mut inbox, true, |_, _, mut watches| {
-                watches.add(&path("/services/web/a"), WatchMode::Data).unwrap();
+                watches.add(&path(ENTRY), WatchMode::Data).unwrap();
                 ((), false)
             });
             inbox.notices.len()
         };
-        let change = || {
-            must_succeed(&node, request(set(&format!("{PROVIDERS}/a"), PROVIDER.as_bytes(), None)))
-        };
+        if is_shadowed {
+            must_succeed(&node, request(create(ENTRY, b""))).await;
+        }
+        let watched = if is_shadowed { ENTRY.to_owned() } else { format!("{PROVIDERS}/a") };
+        let change = || must_succeed(&node, request(set(&watched, PROVIDER.as_bytes(), None)));
 
         // The first change uses up the consumer's wave, so the second one is held back.
         count_notifications();
@@ -162,8 +170,8 @@ async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fi
 
         let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
         let progress = node.instances().drain_progress(&draining).await;
-        assert_eq!((progress.notified, progress.lagging), (0, 1), "{exempt}");
-        assert_eq!(count_notifications() > 0, is_delivered, "{exempt}");
+        let is_delivered = count_notifications() > 0;
+        assert_eq!((progress.lagging, is_delivered), expected, "{exempt}, shadowed: {is_shadowed}");
     }
 }
 

@@ -64,6 +64,7 @@ impl Drains {
         tree: &Tree,
         hub: &Hub,
         channels: &ChannelTable,
+        curator_by_default: bool,
     ) {
         let zxid = change.zxid();
         let events = change.events();
@@ -112,7 +113,7 @@ impl Drains {
             let affected: HashSet<ZnodePath> = events
                 .iter()
                 .filter(|event| !is_system_path(&event.path))
-                .flat_map(|event| one_time_watch_paths(&event.path))
+                .flat_map(|event| one_time_watch_paths(tree, event, curator_by_default))
                 .collect();
             let mut notified = channels.channels_with_notices(
                 zxid,
@@ -267,6 +268,7 @@ mod tests {
                 &tree,
                 &hub,
                 &channels,
+                false,
             );
         };
         let is_tracked = |drains: &mut Drains, number| {

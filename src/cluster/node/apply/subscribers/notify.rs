@@ -64,7 +64,9 @@ impl SubscriberState {
             // A one-time watch that has already fired will not fire again for this change, so its
             // delayed notification must be released instead.
             let exempt = waves.iter().zip(&events).filter(|(waves, _)| waves.is_none());
-            self.urgent.extend(exempt.flat_map(|(_, event)| one_time_watch_paths(&event.path)));
+            for (_, event) in exempt {
+                self.urgent.extend(one_time_watch_paths(tree, event, self.curator_by_default));
+            }
         }
 
         let changes_notify_policy = changes_policy(&events, Kind::Notify);
@@ -88,7 +90,7 @@ impl SubscriberState {
         }
 
         let change = annotate_with_services(tree.layouts(), zxid, events);
-        self.drains.track(&change, tree, &self.hub, &self.channels);
+        self.drains.track(&change, tree, &self.hub, &self.channels, by_default);
         self.drains.await_receipts(zxid, &self.receipts);
         let messages = self.hub.publish(change, &timing);
 
@@ -151,13 +153,16 @@ impl SubscriberState {
     }
 }
 
-/// Returns the paths of the one-time watches through which clients learn of a change at `path`.
-/// Curator consumers watch a provider at another path, and its service instead of its parent.
-pub(super) fn one_time_watch_paths(path: &ZnodePath) -> impl Iterator<Item = ZnodePath> {
-    let native = NativePath::parse(path.as_str());
-    let service = native.and_then(|native| ZnodePath::parse(native.service).ok());
-    let entry = native.and_then(|native| ZnodePath::parse(&native.curator_path()?).ok());
-    [Some(path.clone()), path.parent(), service, entry].into_iter().flatten()
+/// Returns the paths of the one-time watches through which clients learn of `event`. Those are its
+/// znode and the parent, and the same for its entry in the Curator view, if it has one.
+pub(super) fn one_time_watch_paths(
+    tree: &Tree,
+    event: &Event,
+    curator_by_default: bool,
+) -> impl Iterator<Item = ZnodePath> {
+    let in_view = tree.client_event(event, curator_by_default).also;
+    let paths = in_view.into_iter().map(|event| event.path).chain([event.path.clone()]);
+    paths.flat_map(|path| [path.parent(), Some(path)]).flatten()
 }
 
 /// Returns whether `events` set or remove a policy of `kind`.
