@@ -2,11 +2,14 @@
 
 use serde_json::{Value, json};
 
+use roost_core::system::EFFECTS;
+use roost_core::tree::Tree;
 use roost_core::types::Zxid;
 
 use super::TestApi;
 use super::drain::textbook_api;
 use super::event_ids::RawEvents;
+use super::frameworks::wait_until;
 
 const LIST: &str = "/service/web/provider";
 const INSTANCE: &str = r#"{"host":"192.0.2.1","port":80}"#;
@@ -120,6 +123,17 @@ async fn resume_providers(api: &TestApi, since: Zxid) -> RawEvents {
     RawEvents::open(api, &request, &[], "").await
 }
 
+/// Returns the data of the next event other than `progress`, which has to be a `change`.
+async fn next_change(events: &mut RawEvents) -> String {
+    loop {
+        let event = events.next().await;
+        if event.field("event") != "progress" {
+            assert_eq!(event.field("event"), "change");
+            return event.field("data").to_owned();
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_provider_stream_reports_a_removal_although_a_private_list_has_taken_the_name() {
     let api = start().await;
@@ -155,14 +169,41 @@ async fn a_provider_stream_drops_an_instance_that_was_hidden_before_its_list_was
 async fn a_provider_stream_does_not_learn_of_a_list_that_was_always_private() {
     let api = start().await;
     let mut events = resume_providers(&api, api.node.local().zxid()).await;
+    api.post("/v1/znodes/unrelated", "").await;
+    write_as_ann(&api, "PUT /v1/acl/unrelated", json!({ "acl": only_ann() })).await;
     create_list(&api, only_ann()).await;
     delete_list(&api).await;
     api.post("/v1/znodes/services/web/providers/later", INSTANCE).await;
 
-    let mut event = events.next().await;
-    while event.field("event") == "progress" {
-        event = events.next().await;
-    }
-    assert_eq!(event.field("event"), "change");
-    assert!(event.field("data").contains("later"), "{}", event.field("data"));
+    let event = next_change(&mut events).await;
+    assert!(event.contains("later"), "{event}");
+}
+
+#[tokio::test]
+async fn a_delayed_provider_stream_does_not_get_the_override_of_a_private_successor() {
+    let api = start().await;
+    let (_, token) = api.open_long_session().await;
+    let register = async |acl: Value| {
+        let path = format!("{LIST}/private");
+        let ops = json!({ "ops": [
+            { "op": "create", "path": LIST, "acl": acl },
+            { "op": "create", "path": path, "data": "192.0.2.2:80", "mode": "ephemeral" },
+        ]});
+        let headers = [ANN[0], ("roost-session", &token)];
+        assert_eq!(api.send("POST /v1/multi", &headers, ops.to_string()).await.status, 200);
+    };
+
+    let mut events = resume_providers(&api, api.node.local().zxid()).await;
+    register(Value::Null).await;
+    delete_list(&api).await;
+    register(only_ann()).await;
+
+    let secret = json!({ "pattern": format!("{LIST}/*"), "labels": { "tenant": "secret" }, "reason": "a test" });
+    write_as_ann(&api, "PUT /v1/policies/overrides/label", secret).await;
+    let has_effects = |tree: &Tree| tree.get(EFFECTS).is_some_and(|it| it.children().count() > 0);
+    wait_until(&api.node, "the override is applied", has_effects).await;
+    assert!(api.send("GET /v1/services/web", &ANN, "").await.text().contains("secret"));
+
+    let event = next_change(&mut events).await;
+    assert!(event.contains("192.0.2.2") && !event.contains("secret"), "{event}");
 }

@@ -76,7 +76,7 @@ impl Viewer {
         // A layout decides which znodes are instances.
         if self.other_layouts.is_some()
             && let Delivery::Messages { messages, .. } = delivery
-            && has_layout_changed(messages, tree)
+            && (has_layout_changed(messages, tree) || self.may_miss_removal(messages, tree))
         {
             return Review::Reset;
         }
@@ -113,17 +113,13 @@ impl Viewer {
         }
     }
 
-    /// Returns whether `delivery` removes an instance in another layout that the client may know
-    /// from before it was hidden. Once its list is gone too, `tree` has no trace of that.
-    ///
-    /// Call this before [`Subscription::screen`], which drops such events.
-    pub(crate) fn may_miss_removal(&self, delivery: &Delivery, tree: &Tree) -> bool {
+    /// Returns whether `messages` remove an instance in another layout that the client may know
+    /// from before it lost its grant. Once the list is gone too, `tree` has no trace of that.
+    fn may_miss_removal(&self, messages: &[Message], tree: &Tree) -> bool {
         let Some(other_layouts) = &self.other_layouts else { return false };
-        let Delivery::Messages { messages, .. } = delivery else { return false };
-
         let mut events = messages.iter().flat_map(Message::events);
-        tree.last_permission_change() > self.baseline
-            && events.any(|(_, event)| other_layouts.is_hidden_removal(tree, event))
+        tree.last_rule_change() > self.baseline
+            && events.any(|(_, event)| other_layouts.is_denied_removal(tree, event))
     }
 
     /// Returns whether grants, policies and access control lists allow all of the client's watches.
@@ -347,10 +343,6 @@ impl EventSource for WatchEvents {
                 return false;
             };
             self.progress_after = PROGRESS_INTERVAL;
-            if self.viewer.may_miss_removal(&delivery, &self.node.local()) {
-                self.subscription.reset(ResetReason::Skipped);
-                return true;
-            }
 
             let delivery = self.subscription.screen(delivery, &self.viewer.authority);
             match self.viewer.review(&delivery, &self.node.local()) {

@@ -4,6 +4,7 @@
 //! instance under its real path, but with its data in the native format, and never get a lock or a
 //! setting that is stored beside the instances.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Map;
@@ -11,8 +12,8 @@ use serde_json::Map;
 use roost_core::access::Right;
 use roost_core::policy::{self, Reach};
 use roost_core::registry::{
-    DubboRules, Health, LayoutKind, List, OUT_OF_SERVICE, StoredEntry, health_record_target,
-    parse_rule,
+    DubboRules, Health, Instance, LayoutKind, List, OUT_OF_SERVICE, StoredEntry, effective,
+    health_record_target, parse_rule,
 };
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
@@ -55,24 +56,28 @@ impl OtherLayouts {
             let state = tree.services().list(path.as_str());
             self.includes(list) && state.is_some_and(|it| it.entries > 0 || it.revision > since)
         };
-        needs_full_list(tree, &self.authority, &self.selection, since)
+        if needs_full_list(tree, &self.authority, &self.selection, since)
             && self.selection.lists(tree).iter().any(is_used)
+        {
+            return true;
+        }
+
+        // The removal of a hidden instance is not sent, and its list may be gone too by now.
+        let is_deleted_list = |path: &str| {
+            tree.services().list(path).is_none()
+                && tree.layouts().list_at(path).is_some_and(|list| self.includes(&list))
+        };
+        tree.has_readability_changed(since, &self.authority, |path| {
+            path.self_and_ancestors().take(2).any(is_deleted_list)
+        })
     }
 
-    /// Returns whether `event` removes an entry of these lists, but must not reach the client.
-    pub(crate) fn is_hidden_removal(&self, tree: &Tree, event: &Event) -> bool {
-        if event.kind != EventKind::Deleted {
-            return false;
-        }
-        let Some((list, list_path)) = tree.layouts().entry_at(&event.path) else { return false };
-
-        let is_visible = || {
-            let may_read = |acl| permits(acl, &self.authority, Perms::READ);
-            may_read(&event.acl)
-                && may_read(&event.parent_acl)
-                && self.is_entry_granted(tree, list_path, &event.path)
-        };
-        self.includes(&list) && !is_visible()
+    /// Returns whether `event` removes an entry of these lists that the client has no grant for.
+    pub(crate) fn is_denied_removal(&self, tree: &Tree, event: &Event) -> bool {
+        event.kind == EventKind::Deleted
+            && tree.layouts().entry_at(&event.path).is_some_and(|(list, list_path)| {
+                self.includes(&list) && !self.is_entry_granted(tree, list_path, &event.path)
+            })
     }
 
     /// Returns the native data of `entry`, which is at `path`, with overrides and Dubbo rules
@@ -95,15 +100,13 @@ impl OtherLayouts {
             return None;
         }
 
-        let mut instance =
-            tree.effective_instance(&list, path, entry.data, Health::Healthy).ok()?.instance;
-        if list.layout.has_rules() {
-            let (interface, _) = list_path.rsplit_once('/')?;
-            let rules = tree.get(&format!("{interface}/configurators"));
-            let rules = rules.into_iter().flat_map(|folder| folder.children());
-            DubboRules::new(rules.filter_map(|rule| parse_rule(rule.name()).ok()))
-                .apply(&mut instance);
-        }
+        // A private znode may have taken the place of `entry`. Its overrides are private too.
+        let mut instance = if self.may_read(tree, path.as_str()) && self.may_read(tree, list_path) {
+            current_instance(tree, &list, path, entry.data)?
+        } else {
+            let registered = tree.layouts().parse_instance(&list, path.name(), entry.data).ok()?;
+            effective(path.name(), registered, &BTreeMap::new(), Health::Healthy).instance
+        };
 
         // `tree` may be newer than `entry`, and no longer have the drain that has hidden it.
         if is_hidden && instance.wants_traffic() {
@@ -149,8 +152,12 @@ impl OtherLayouts {
 
     /// Returns whether the client may watch `list`.
     fn may_list(&self, tree: &Tree, list: &str) -> bool {
-        self.is_list_granted(tree, list)
-            && tree.get(list).is_none_or(|znode| permits(znode.acl(), &self.authority, Perms::READ))
+        self.is_list_granted(tree, list) && self.may_read(tree, list)
+    }
+
+    /// Returns whether the ACL of the znode at `path` lets the client read it, or there is none.
+    fn may_read(&self, tree: &Tree, path: &str) -> bool {
+        tree.get(path).is_none_or(|znode| permits(znode.acl(), &self.authority, Perms::READ))
     }
 
     /// Returns whether grants and policies let the client see the entry of `list` at `path`.
@@ -169,6 +176,23 @@ impl OtherLayouts {
 
         is_granted_by_name || may_watch(tree, authority, list, WatchKind::ChildrenData)
     }
+}
+
+/// Parses the `data` of the entry at `path`, and applies the overrides and Dubbo rules in `tree`.
+fn current_instance(
+    tree: &Tree,
+    list: &List<'_>,
+    path: &ZnodePath,
+    data: Option<&[u8]>,
+) -> Option<Instance> {
+    let mut instance = tree.effective_instance(list, path, data, Health::Healthy).ok()?.instance;
+    if list.layout.has_rules() {
+        let (interface, _) = path.parent_str()?.rsplit_once('/')?;
+        let rules = tree.get(&format!("{interface}/configurators"));
+        let rules = rules.into_iter().flat_map(|folder| folder.children());
+        DubboRules::new(rules.filter_map(|rule| parse_rule(rule.name()).ok())).apply(&mut instance);
+    }
+    Some(instance)
 }
 
 /// Converts an event of the health `record` of the instance at `path` into a change of that
