@@ -294,15 +294,21 @@ chaos() {
     in_mode strict 180 host-hang roost --scenario host-hang --seed "$seed" --duration 12s
     jepsen 420 "$out/sites" sites --workload register --seed "$seed" --duration 20s
     [ -z "$long" ] || jepsen 420 "$out/sites-strict" sites --strict --workload register --seed "$seed" --duration 20s
-    for workload in session lock watch ${long:+set multi monotonic}; do
-        in_turn 180 $workload roost --workload $workload --seed "$seed" --duration 10s
-    done
-    # The same through the protocols of etcd and Consul. The long run adds a real etcd, which grants fewer locks in the same time.
+    # With a new seed, faults can fill so much of a short run that too many of its requests have no known outcome.
     local length=10s
     [ -z "$long" ] || length=30s
+    for workload in session lock watch ${long:+set multi monotonic}; do
+        in_turn 180 $workload roost --workload $workload --seed "$seed" --duration $length
+    done
+    # The same through the protocols of etcd and Consul. The long run adds a real etcd, which grants fewer locks in the same time.
     for workload in lock watch ${long:+register}; do
         in_turn 180 protocols-$workload roost-etcd,roost-consul --workload $workload --seed "$seed" --duration $length
-        [ -z "$long" ] || jepsen 180 "$out/etcd-$workload" run --target etcd --workload $workload --seed "$seed" --duration $length
+        [ "$long" ] || continue
+
+        # A leader of Debian's etcd that resumes after a pause revokes live leases (etcd issue 15247), so its locks get no pauses.
+        local faults=network,process
+        [ $workload != lock ] || faults=network
+        jepsen 180 "$out/etcd-$workload" run --target etcd --workload $workload --seed "$seed" --faults $faults --duration $length
     done
     # ZooKeeper clients that never call `sync`.
     for workload in registry ${long:+register}; do
