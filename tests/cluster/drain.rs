@@ -15,6 +15,8 @@ use crate::ops::{
 };
 
 const PROVIDERS: &str = "/services/web/providers";
+/// Where Curator consumers see the provider.
+const ENTRY: &str = "/services/web/a";
 const PROVIDER: &str = r#"{"host":"10.0.0.5","port":80,"weight":3,"status":"up"}"#;
 
 fn leaving(deadline_ms: u64) -> DrainRequest {
@@ -120,11 +122,25 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     assert_eq!((progress.notified, progress.unknown), (2, vec![3]));
 }
 
+/// Sets a notify policy with one wave a minute. `exempt` is a JSON array of kinds of changes.
+async fn delay_notifications(cluster: &Cluster, exempt: &str) {
+    const POLICY: &str = "/roost/policies/notify/calm";
+
+    let node = cluster.node(1);
+    for folder in ["/roost", "/roost/policies", "/roost/policies/notify"] {
+        if node.local().get(folder).is_none() {
+            must_succeed(&node, request(create(folder, b""))).await;
+        }
+    }
+    let policy = format!(
+        r#"{{"set_by":"a test","reason":"flapping","expires_at_ms":1,"pattern":"/services/**",
+            "ratio_permille":100,"wave_interval_ms":60000,"exempt":{exempt}}}"#
+    );
+    must_succeed(&node, request(create_as(POLICY, policy, CreateMode::Ttl(600_000)))).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fired() {
-    const POLICY: &str = "/roost/policies/notify/calm";
-    const ENTRY: &str = "/services/web/a";
-
     // A consumer does not see the provider if a Curator instance has the same name.
     for (exempt, is_shadowed, expected) in [
         (r#"["drain"]"#, false, (1, true)),
@@ -135,16 +151,7 @@ async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fi
         register_provider(&cluster).await;
         let node = cluster.node(1);
 
-        for folder in ["/roost", "/roost/policies", "/roost/policies/notify"] {
-            if node.local().get(folder).is_none() {
-                must_succeed(&node, request(create(folder, b""))).await;
-            }
-        }
-        let policy = format!(
-            r#"{{"set_by":"a test","reason":"flapping","expires_at_ms":1,"pattern":"/services/**",
-                "ratio_permille":100,"wave_interval_ms":60000,"exempt":{exempt}}}"#
-        );
-        must_succeed(&node, request(create_as(POLICY, policy, CreateMode::Ttl(600_000)))).await;
+        delay_notifications(&cluster, exempt).await;
 
         // Returns how many notifications have arrived, without a read that would flush them.
         let channel = node.open_channel(Vec::new()).unwrap();
@@ -173,6 +180,33 @@ async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fi
         let is_delivered = count_notifications() > 0;
         assert_eq!((progress.lagging, is_delivered), expected, "{exempt}, shadowed: {is_shadowed}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_awaits_a_curator_consumer_that_still_has_a_replaced_provider() {
+    let cluster = Cluster::start(1, Setup { seed: 98, ..Setup::default() }).await;
+    register_provider(&cluster).await;
+    delay_notifications(&cluster, "[]").await;
+    let node = cluster.node(1);
+
+    let channel = node.open_channel(Vec::new()).unwrap();
+    let watch_service = || {
+        channel.poll(&mut Inbox::default(), true, |_, _, mut watches| {
+            watches.add(&path("/services/web"), WatchMode::Child).unwrap();
+            ((), false)
+        });
+    };
+
+    // The first change uses up the consumer's wave. So it does not learn that a Curator instance
+    // has taken the provider's place in the view.
+    watch_service();
+    must_succeed(&node, request(create("/services/web/b", b""))).await;
+    watch_service();
+    must_succeed(&node, request(create(ENTRY, b""))).await;
+
+    let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
+    let progress = node.instances().drain_progress(&draining).await;
+    assert_eq!((progress.notified, progress.lagging), (0, 1));
 }
 
 #[tokio::test(start_paused = true)]

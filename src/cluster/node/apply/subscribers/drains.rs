@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Serialize};
 
 use roost_core::limits::{DRAIN_CONSUMERS_MAX, DRAINS_MAX, SMALL_DRAINS_MAX, SUBSCRIPTIONS_MAX};
-use roost_core::registry::is_health_path;
+use roost_core::registry::{NativePath, is_health_path};
 use roost_core::system::Drain;
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
@@ -115,10 +115,18 @@ impl Drains {
                 .filter(|event| !is_system_path(&event.path))
                 .flat_map(|event| one_time_watch_paths(tree, event, curator_by_default))
                 .collect();
+
+            // A Curator consumer that lags behind may still have a provider that has left the view.
+            let services: HashSet<&str> = events
+                .iter()
+                .filter_map(|event| NativePath::parse(event.path.as_str()))
+                .map(|native| native.service)
+                .collect();
+
             let mut notified = channels.channels_with_notices(
                 zxid,
                 |path| !is_system_path(path),
-                |path| affected.contains(path),
+                |path| affected.contains(path) || services.contains(path.as_str()),
             );
 
             // The candidates in an election keep seeing each other, so they do not notice a drain.
