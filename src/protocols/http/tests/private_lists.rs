@@ -15,6 +15,8 @@ const LIST: &str = "/service/web/provider";
 const INSTANCE: &str = r#"{"host":"192.0.2.1","port":80}"#;
 /// The credentials `ann:secret`.
 const ANN: [(&str, &str); 1] = [("authorization", "Basic YW5uOnNlY3JldA==")];
+/// The credentials `super:test`.
+const SUPERUSER: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
 const SERVICES: &str = r#"{"services":[{"name":"web"}]}"#;
 
 fn only_ann() -> Value {
@@ -206,4 +208,122 @@ async fn a_delayed_provider_stream_does_not_get_the_override_of_a_private_succes
 
     let event = next_change(&mut events).await;
     assert!(event.contains("192.0.2.2") && !event.contains("secret"), "{event}");
+}
+
+#[tokio::test]
+async fn a_dubbo_rule_still_disables_a_provider_that_has_a_private_successor() {
+    const PROVIDER: &str = "/dubbo/web/providers/dubbo%3A%2F%2F192.0.2.2%3A80%2Fweb";
+    const RULE: &str = "/dubbo/web/configurators/override%3A%2F%2F0.0.0.0%2Fweb%3Fdisabled%3Dtrue";
+
+    let api = start().await;
+    for path in ["/dubbo/web/providers", RULE] {
+        api.post(&format!("/v1/znodes{}?parents=true", path.replace('%', "%25")), "").await;
+    }
+
+    let mut events = resume_providers(&api, api.node.local().zxid()).await;
+    for op in [
+        json!({ "op": "create", "path": PROVIDER }),
+        json!({ "op": "delete", "path": PROVIDER }),
+        json!({ "op": "create", "path": PROVIDER, "acl": only_ann() }),
+    ] {
+        write_as_ann(&api, "POST /v1/multi", json!({ "ops": [op] })).await;
+    }
+
+    let event = next_change(&mut events).await;
+    assert!(event.contains("192.0.2.2") && event.contains("out_of_service"), "{event}");
+}
+
+#[tokio::test]
+async fn hiding_a_key_that_is_not_an_instance_does_not_reset_a_provider_stream() {
+    let api = start().await;
+    let key = "/etcd/service/web/=config";
+    assert_eq!(api.post(&format!("/v1/znodes{key}?parents=true"), "a setting").await.status, 201);
+
+    let mut events = resume_providers(&api, api.node.local().zxid()).await;
+    write_as_ann(&api, &format!("PUT /v1/acl{key}"), json!({ "acl": only_ann() })).await;
+    api.post("/v1/znodes/services/web/providers/later", INSTANCE).await;
+
+    let event = next_change(&mut events).await;
+    assert!(event.contains("later"), "{event}");
+}
+
+async fn write_as_superuser(api: &TestApi, request: &str, body: Value) {
+    let response = api.send(request, &SUPERUSER, body.to_string()).await;
+    assert!(response.status < 300, "{request}: {}", response.json());
+}
+
+/// Lets anyone follow the paths below `/{folder}`, with a grant of the same name.
+async fn grant_folder(api: &TestApi, folder: &str) {
+    let grant = json!({ "may": "follow", "pattern": format!("/{folder}/**"), "to": ["anyone"] });
+    write_as_superuser(api, &format!("PUT /v1/access/grants/{folder}"), grant).await;
+}
+
+/// Like [`start`], but without credentials, a client may follow only the native layout.
+async fn start_secured() -> TestApi {
+    let api = start().await;
+    grant_folder(&api, "services").await;
+    write_as_superuser(&api, "PUT /v1/access/logins", json!({ "required": true })).await;
+    api
+}
+
+/// Creates and deletes a list with one instance. `between` runs while it exists.
+async fn with_temporary_list(api: &TestApi, between: impl AsyncFnOnce()) {
+    let instance = format!("{LIST}/a");
+    let ops = json!([
+        { "op": "create", "path": LIST },
+        { "op": "create", "path": instance, "data": INSTANCE },
+    ]);
+    write_as_superuser(api, "POST /v1/multi", json!({ "ops": ops })).await;
+
+    between().await;
+
+    let ops = [&instance, LIST].map(|path| json!({ "op": "delete", "path": path }));
+    write_as_superuser(api, "POST /v1/multi", json!({ "ops": ops })).await;
+}
+
+#[tokio::test]
+async fn a_new_user_does_not_reset_a_provider_stream_that_never_had_the_grant() {
+    let api = start_secured().await;
+    let mut events = resume_providers(&api, api.node.local().zxid()).await;
+
+    write_as_superuser(&api, "PUT /v1/access/users/bob", json!({})).await;
+    with_temporary_list(&api, async || {}).await;
+    let create = "POST /v1/znodes/services/web/providers/later";
+    write_as_superuser(&api, create, json!({ "host": "192.0.2.3", "port": 80 })).await;
+
+    let event = next_change(&mut events).await;
+    assert!(event.contains("later"), "{event}");
+}
+
+#[tokio::test]
+async fn a_provider_stream_that_has_lost_its_grant_drops_the_instances_of_a_deleted_list() {
+    let api = start_secured().await;
+    grant_folder(&api, "service").await;
+    let mut events = resume_providers(&api, api.node.local().zxid()).await;
+
+    with_temporary_list(&api, async || {
+        assert!(next_change(&mut events).await.contains(LIST));
+        assert!(api.send("DELETE /v1/access/grants/service", &SUPERUSER, "").await.status < 300);
+    })
+    .await;
+    assert_eq!(events.next().await.field("event"), "reset");
+}
+
+#[tokio::test]
+async fn a_provider_stream_that_has_lost_its_grant_drops_a_key_that_is_no_longer_an_instance() {
+    let api = start_secured().await;
+    grant_folder(&api, "etcd").await;
+    write_as_superuser(&api, "POST /v1/znodes/etcd/service/web?parents=true", json!({})).await;
+
+    let session = api.send("POST /v1/sessions", &SUPERUSER, r#"{"timeout_ms":600000}"#).await;
+    let session = session.json();
+    let owner = [SUPERUSER[0], ("roost-session", session["token"].as_str().unwrap())];
+    let key = "/v1/znodes/etcd/service/web/=a";
+    let create = format!("POST {key}?mode=ephemeral");
+    assert_eq!(api.send(&create, &owner, r#"{"Addr":"192.0.2.2:80"}"#).await.status, 201);
+    let since = api.node.local().zxid();
+
+    assert!(api.send("DELETE /v1/access/grants/etcd", &SUPERUSER, "").await.status < 300);
+    assert_eq!(api.send(&format!("PUT {key}"), &owner, "off").await.status, 200);
+    assert_eq!(resume_providers(&api, since).await.next().await.field("event"), "reset");
 }

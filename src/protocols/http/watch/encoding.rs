@@ -35,8 +35,9 @@ pub(crate) struct Viewer {
     pub(crate) session: SessionId,
     /// Changes of permissions up to this zxid have been taken into account.
     pub(crate) permissions_checked: Zxid,
-    /// The zxid of the client's last snapshot, or the one from which it has resumed.
-    pub(crate) baseline: Zxid,
+    /// The [fingerprint](Tree::rules_fingerprint) of the rules that have applied to everything that
+    /// a subscriber of a service knows. `None` if they may have changed.
+    pub(crate) rules: Option<u64>,
 }
 
 /// What a subscriber's current permissions mean for a delivery.
@@ -73,12 +74,15 @@ impl Viewer {
 
     /// Checks `delivery` against the permissions in `tree`, which is the node's current state.
     pub(crate) fn review(&mut self, delivery: &Delivery, tree: &Tree) -> Review {
-        // A layout decides which znodes are instances.
-        if self.other_layouts.is_some()
-            && let Delivery::Messages { messages, .. } = delivery
-            && (has_layout_changed(messages, tree) || self.may_miss_removal(messages, tree))
-        {
-            return Review::Reset;
+        if self.other_layouts.is_some() {
+            self.track_rules(delivery, tree);
+
+            // A layout decides which znodes are instances.
+            if let Delivery::Messages { messages, .. } = delivery
+                && (has_layout_changed(messages, tree) || self.may_miss_removal(messages, tree))
+            {
+                return Review::Reset;
+            }
         }
 
         // A watched znode can also be created with a list that hides it, and an etcd key comes
@@ -91,7 +95,6 @@ impl Viewer {
         let may_be_denied = match delivery {
             Delivery::Snapshot { tree, .. } => {
                 self.permissions_checked = tree.zxid();
-                self.baseline = tree.zxid();
                 true
             }
             Delivery::Messages { messages, .. } => {
@@ -113,13 +116,25 @@ impl Viewer {
         }
     }
 
+    /// Keeps [`Viewer::rules`] up to date. A change to other clients' rules does not affect it.
+    fn track_rules(&mut self, delivery: &Delivery, tree: &Tree) {
+        let mut checked = self.permissions_checked;
+        if let Delivery::Snapshot { tree, .. } = delivery {
+            self.rules = Some(tree.rules_fingerprint(&self.authority));
+            checked = tree.zxid();
+        }
+
+        if tree.last_rule_change() > checked {
+            self.rules.take_if(|rules| *rules != tree.rules_fingerprint(&self.authority));
+        }
+    }
+
     /// Returns whether `messages` remove an instance in another layout that the client may know
     /// from before it lost its grant. Once the list is gone too, `tree` has no trace of that.
     fn may_miss_removal(&self, messages: &[Message], tree: &Tree) -> bool {
         let Some(other_layouts) = &self.other_layouts else { return false };
         let mut events = messages.iter().flat_map(Message::events);
-        tree.last_rule_change() > self.baseline
-            && events.any(|(_, event)| other_layouts.is_denied_removal(tree, event))
+        self.rules.is_none() && events.any(|(_, event)| other_layouts.is_denied_change(tree, event))
     }
 
     /// Returns whether grants, policies and access control lists allow all of the client's watches.

@@ -155,13 +155,17 @@ fn subscribe(
         .with_session(caller.session)
         .with_client(&caller.authority)?;
 
+    // A client that starts with a snapshot gets its rules from that.
+    let rules = position
+        .filter(|since| other_layouts.is_some() && tree.last_rule_change() <= *since)
+        .map(|_| tree.rules_fingerprint(&authority));
     let viewer = Viewer {
         filters,
         other_layouts,
         authority,
         session: caller.session,
         permissions_checked: tree.zxid(),
-        baseline: position.unwrap_or(tree.zxid()),
+        rules,
     };
     if since.is_some() && is_from_other_cluster {
         subscription.reset(ResetReason::NotReached);

@@ -12,7 +12,7 @@ use serde_json::Map;
 use roost_core::access::Right;
 use roost_core::policy::{self, Reach};
 use roost_core::registry::{
-    DubboRules, Health, Instance, LayoutKind, List, OUT_OF_SERVICE, StoredEntry, effective,
+    DubboRules, Health, LayoutKind, List, OUT_OF_SERVICE, StoredEntry, effective,
     health_record_target, parse_rule,
 };
 use roost_core::tree::{Tree, permits};
@@ -67,14 +67,21 @@ impl OtherLayouts {
             tree.services().list(path).is_none()
                 && tree.layouts().list_at(path).is_some_and(|list| self.includes(&list))
         };
+
+        // An etcd key that has kept its value was not an instance before either.
+        let is_former_instance = |path: &ZnodePath| {
+            path.parent_str().is_some_and(is_deleted_list)
+                && tree.get(path.as_str()).is_none_or(|znode| znode.stat().mzxid > since)
+        };
         tree.has_readability_changed(since, &self.authority, |path| {
-            path.self_and_ancestors().take(2).any(is_deleted_list)
+            is_deleted_list(path.as_str()) || is_former_instance(path)
         })
     }
 
-    /// Returns whether `event` removes an entry of these lists that the client has no grant for.
-    pub(crate) fn is_denied_removal(&self, tree: &Tree, event: &Event) -> bool {
-        event.kind == EventKind::Deleted
+    /// Returns whether `event` changes or deletes an entry of these lists that the client has no
+    /// grant for. Either can remove an instance.
+    pub(crate) fn is_denied_change(&self, tree: &Tree, event: &Event) -> bool {
+        event.kind != EventKind::Created
             && tree.layouts().entry_at(&event.path).is_some_and(|(list, list_path)| {
                 self.includes(&list) && !self.is_entry_granted(tree, list_path, &event.path)
             })
@@ -101,12 +108,21 @@ impl OtherLayouts {
         }
 
         // A private znode may have taken the place of `entry`. Its overrides are private too.
-        let mut instance = if self.may_read(tree, path.as_str()) && self.may_read(tree, list_path) {
-            current_instance(tree, &list, path, entry.data)?
+        let may_read_list = self.may_read(tree, list_path);
+        let mut instance = if may_read_list && self.may_read(tree, path.as_str()) {
+            tree.effective_instance(&list, path, entry.data, Health::Healthy).ok()?.instance
         } else {
             let registered = tree.layouts().parse_instance(&list, path.name(), entry.data).ok()?;
             effective(path.name(), registered, &BTreeMap::new(), Health::Healthy).instance
         };
+
+        if may_read_list && list.layout.has_rules() {
+            let (interface, _) = list_path.rsplit_once('/')?;
+            let rules = tree.get(&format!("{interface}/configurators"));
+            let rules = rules.into_iter().flat_map(|folder| folder.children());
+            DubboRules::new(rules.filter_map(|rule| parse_rule(rule.name()).ok()))
+                .apply(&mut instance);
+        }
 
         // `tree` may be newer than `entry`, and no longer have the drain that has hidden it.
         if is_hidden && instance.wants_traffic() {
@@ -176,23 +192,6 @@ impl OtherLayouts {
 
         is_granted_by_name || may_watch(tree, authority, list, WatchKind::ChildrenData)
     }
-}
-
-/// Parses the `data` of the entry at `path`, and applies the overrides and Dubbo rules in `tree`.
-fn current_instance(
-    tree: &Tree,
-    list: &List<'_>,
-    path: &ZnodePath,
-    data: Option<&[u8]>,
-) -> Option<Instance> {
-    let mut instance = tree.effective_instance(list, path, data, Health::Healthy).ok()?.instance;
-    if list.layout.has_rules() {
-        let (interface, _) = path.parent_str()?.rsplit_once('/')?;
-        let rules = tree.get(&format!("{interface}/configurators"));
-        let rules = rules.into_iter().flat_map(|folder| folder.children());
-        DubboRules::new(rules.filter_map(|rule| parse_rule(rule.name()).ok())).apply(&mut instance);
-    }
-    Some(instance)
 }
 
 /// Converts an event of the health `record` of the instance at `path` into a change of that
