@@ -123,7 +123,7 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
 }
 
 /// Sets a notify policy with one wave a minute. `exempt` is a JSON array of kinds of changes.
-async fn delay_notifications(cluster: &Cluster, exempt: &str) {
+async fn delay_notifications(cluster: &Cluster, pattern: &str, exempt: &str) {
     const POLICY: &str = "/roost/policies/notify/calm";
 
     let node = cluster.node(1);
@@ -133,7 +133,7 @@ async fn delay_notifications(cluster: &Cluster, exempt: &str) {
         }
     }
     let policy = format!(
-        r#"{{"set_by":"a test","reason":"flapping","expires_at_ms":1,"pattern":"/services/**",
+        r#"{{"set_by":"a test","reason":"flapping","expires_at_ms":1,"pattern":"{pattern}",
             "ratio_permille":100,"wave_interval_ms":60000,"exempt":{exempt}}}"#
     );
     must_succeed(&node, request(create_as(POLICY, policy, CreateMode::Ttl(600_000)))).await;
@@ -151,7 +151,7 @@ async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fi
         register_provider(&cluster).await;
         let node = cluster.node(1);
 
-        delay_notifications(&cluster, exempt).await;
+        delay_notifications(&cluster, "/services/**", exempt).await;
 
         // Returns how many notifications have arrived, without a read that would flush them.
         let channel = node.open_channel(Vec::new()).unwrap();
@@ -182,31 +182,44 @@ async fn a_drain_reaches_or_awaits_a_curator_consumer_whose_watch_has_already_fi
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_drain_awaits_a_curator_consumer_that_still_has_a_replaced_provider() {
+/// Drains the provider while a Curator consumer has not been told that the Curator instance at
+/// `created` exists. Returns the number of lagging consumers, and whether it has then been told.
+async fn drain_beside_a_delayed_listing(pattern: &str, created: &str) -> (u64, bool) {
     let cluster = Cluster::start(1, Setup { seed: 98, ..Setup::default() }).await;
     register_provider(&cluster).await;
-    delay_notifications(&cluster, "[]").await;
+    delay_notifications(&cluster, pattern, "[]").await;
     let node = cluster.node(1);
 
     let channel = node.open_channel(Vec::new()).unwrap();
     let watch_service = || {
-        channel.poll(&mut Inbox::default(), true, |_, _, mut watches| {
+        let mut inbox = Inbox::default();
+        channel.poll(&mut inbox, true, |_, _, mut watches| {
             watches.add(&path("/services/web"), WatchMode::Child).unwrap();
             ((), false)
         });
+        inbox.notices.len()
     };
 
-    // The first change uses up the consumer's wave. So it does not learn that a Curator instance
-    // has taken the provider's place in the view.
+    // The first change uses up the consumer's wave, so the second one is held back.
     watch_service();
     must_succeed(&node, request(create("/services/web/b", b""))).await;
     watch_service();
-    must_succeed(&node, request(create(ENTRY, b""))).await;
+    must_succeed(&node, request(create(created, b""))).await;
 
     let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
     let progress = node.instances().drain_progress(&draining).await;
-    assert_eq!((progress.notified, progress.lagging), (0, 1));
+    (progress.lagging, watch_service() > 0)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_awaits_a_curator_consumer_that_still_has_a_replaced_provider() {
+    assert_eq!(drain_beside_a_delayed_listing("/services/**", ENTRY).await, (1, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_does_not_release_a_curator_list_whose_own_policy_exempts_nothing() {
+    let outcome = drain_beside_a_delayed_listing("/services/web", "/services/web/c").await;
+    assert_eq!(outcome, (1, false));
 }
 
 #[tokio::test(start_paused = true)]

@@ -110,11 +110,11 @@ impl Drains {
 
             // A one-time watch does not fire again while its notification is delayed, but that
             // pending notification will inform the client too.
-            let affected: HashSet<ZnodePath> = events
-                .iter()
-                .filter(|event| !is_system_path(&event.path))
-                .flat_map(|event| one_time_watch_paths(tree, event, curator_by_default))
-                .collect();
+            let mut affected: HashSet<ZnodePath> = HashSet::new();
+            for event in events.iter().filter(|event| !is_system_path(&event.path)) {
+                let in_view = tree.client_event(event, curator_by_default).also;
+                affected.extend(in_view.iter().chain([event]).flat_map(one_time_watch_paths));
+            }
 
             // A Curator consumer that lags behind may still have a provider that has left the view.
             let services: HashSet<&str> = events

@@ -65,7 +65,14 @@ impl SubscriberState {
             // delayed notification must be released instead.
             let exempt = waves.iter().zip(&events).filter(|(waves, _)| waves.is_none());
             for (_, event) in exempt {
-                self.urgent.extend(one_time_watch_paths(tree, event, self.curator_by_default));
+                self.urgent.extend(one_time_watch_paths(event));
+
+                // The Curator view can be under a policy of its own.
+                let in_view = tree.client_event(event, self.curator_by_default).also;
+                let view_waves = spread::waves(tree.policies(), &in_view, urgency, events_per_s);
+                for (_, event) in view_waves.iter().zip(&in_view).filter(|it| it.0.is_none()) {
+                    self.urgent.extend(one_time_watch_paths(event));
+                }
             }
         }
 
@@ -153,16 +160,9 @@ impl SubscriberState {
     }
 }
 
-/// Returns the paths of the one-time watches through which clients learn of `event`. Those are its
-/// znode and the parent, and the same for its entry in the Curator view, if it has one.
-pub(super) fn one_time_watch_paths(
-    tree: &Tree,
-    event: &Event,
-    curator_by_default: bool,
-) -> impl Iterator<Item = ZnodePath> {
-    let in_view = tree.client_event(event, curator_by_default).also;
-    let paths = in_view.into_iter().map(|event| event.path).chain([event.path.clone()]);
-    paths.flat_map(|path| [path.parent(), Some(path)]).flatten()
+/// Returns the paths of the one-time watches through which clients learn of `event`.
+pub(super) fn one_time_watch_paths(event: &Event) -> impl Iterator<Item = ZnodePath> + use<> {
+    [Some(event.path.clone()), event.path.parent()].into_iter().flatten()
 }
 
 /// Returns whether `events` set or remove a policy of `kind`.
