@@ -81,16 +81,22 @@ impl LinkTable {
         let mut has_changed = false;
         for (node, entry) in received {
             if node == self.own_id {
+                // Releases before 0.14.0 pass an entry on without `is_busy`.
+                let is_current = entry == self.own
+                    || entry == Neighborhood { is_busy: false, ..self.own.clone() };
+
                 // Versions are not stored, so the others may remember a higher one from before a
                 // restart.
-                if entry.version >= self.own.version && entry != self.own {
+                if entry.version >= self.own.version && !is_current {
                     self.own.version = entry.version.saturating_add(1);
                     has_changed = true;
                 }
                 continue;
             }
 
-            let is_newer = self.others.get(&node).is_none_or(|known| known.version < entry.version);
+            // Of two copies of one version, the busy one is therefore the original.
+            let rank = |entry: &Neighborhood| (entry.version, entry.is_busy);
+            let is_newer = self.others.get(&node).is_none_or(|known| rank(known) < rank(&entry));
             if is_newer && is_member(node) {
                 self.others.insert(node, entry);
                 has_changed = true;
@@ -195,6 +201,22 @@ mod tests {
 
         assert_eq!(table.shortest_path(last, None).unwrap().len(), RELAY_HOPS_MAX);
         assert_eq!(table.shortest_path(last + 1, None), None);
+    }
+
+    #[test]
+    fn an_entry_that_an_older_release_has_passed_on_stays_busy_and_causes_no_new_version() {
+        let mut receiver = LinkTable::new(3);
+        receiver.set_busy(true);
+        let mut passed_on = receiver.entries(true);
+        passed_on.get_mut(&3).unwrap().is_busy = false;
+
+        assert!(!receiver.merge(passed_on.clone(), |_| true));
+
+        let mut leader = LinkTable::new(1);
+        for entries in [passed_on.clone(), receiver.entries(true), passed_on] {
+            leader.merge(entries, |_| true);
+        }
+        assert!(leader.is_link_busy(3));
     }
 
     #[test]
