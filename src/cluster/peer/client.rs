@@ -1,6 +1,7 @@
 //! The client side: one connection per remote node for calls, plus one for each stream.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,6 @@ use super::message::{CallKind, Message, ONE_WAY_ID, PeerError};
 use super::net::Net;
 use super::outbox::{Outbox, Queue, outbox};
 use super::progress::TransferProgress;
-use super::reroute::Reroute;
 use super::stream::{self, StreamReceiver, StreamSender};
 
 /// Checks that the remote process is the intended node, given the start (incarnation) that it
@@ -154,20 +154,20 @@ impl Peer {
         }
     }
 
-    /// Returns a handle whose connections take a relay, if the direct link has recently flapped
-    /// during a long transfer and there is another path.
-    pub(crate) fn around_flapping_link(&self) -> Option<Peer> {
-        let dialer = self.shared.dialer.around_flapping_link()?;
+    /// Returns a handle whose connections take a relay, if a long transfer has just found the
+    /// direct link down and there is another path.
+    pub(crate) fn around_recent_outage(&self) -> Option<Peer> {
+        let dialer = self.shared.dialer.around_recent_outage()?;
         Some(Peer::with_dialer(dialer, &self.shared.shutdown))
     }
 
-    /// Waits until the long transfer that has just been opened with `receiver` should start over on
-    /// another route, and closes its connection. Usually, that never happens.
-    pub(crate) fn wait_for_reroute(
+    /// Records the outages of the direct link while the long transfer that has been opened with
+    /// `receiver` is silent. Never returns.
+    pub(crate) fn watch_for_outages(
         &self,
         receiver: &StreamReceiver,
-    ) -> impl Future<Output = Reroute> + use<'_> {
-        self.shared.dialer.wait_for_reroute(receiver.monitor())
+    ) -> impl Future<Output = Infallible> + use<'_> {
+        self.shared.dialer.watch_for_outages(receiver.monitor())
     }
 
     /// Returns whether new connections take a detour.

@@ -59,22 +59,16 @@ pub struct StreamReceiver {
     monitor: StreamMonitor,
 }
 
-/// Observes the connection of a stream while its halves are in use, and can close it.
+/// Observes the connection of a stream while its halves are in use.
 #[derive(Clone)]
 pub(super) struct StreamMonitor {
     last_received: Arc<Mutex<Instant>>,
-    abandoned: CancellationToken,
 }
 
 impl StreamMonitor {
     /// Returns when the last frame arrived, including pings.
     pub(super) fn last_received(&self) -> Instant {
         *self.last_received.lock()
-    }
-
-    /// Closes the connection, and discards what is queued on it.
-    pub(super) fn abandon(&self) {
-        self.abandoned.cancel();
     }
 }
 
@@ -126,13 +120,7 @@ pub(super) fn start(
         outbox(if is_short { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
     let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
-
-    // A snapshot has its own rules for changing its route, in `reroute`.
-    let abandoned = match kind {
-        CallKind::Snapshot => CancellationToken::new(),
-        _ => opened.abandoned.child_token(),
-    };
-    let monitor = StreamMonitor { last_received: Arc::new(Mutex::new(Instant::now())), abandoned };
+    let monitor = StreamMonitor { last_received: Arc::new(Mutex::new(Instant::now())) };
 
     let sender = StreamSender { outbox, failure: failure.clone() };
     let receiver = StreamReceiver {
@@ -148,11 +136,15 @@ pub(super) fn start(
         // as they see a channel close.
         let mut queue = queue;
         let events = events;
+        let abandoned = opened.abandoned.clone();
 
+        // A snapshot would have to start over, and is itself what delays the probes of a slow link.
+        // If its route is really broken, the silence closes the connection.
+        let follows_route = kind != CallKind::Snapshot;
         let error = tokio::select! {
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),
-            () = monitor.abandoned.cancelled() => Some(PeerError::rerouted()),
+            () = abandoned.cancelled(), if follows_route => Some(PeerError::rerouted()),
             result = run(opened, &mut queue, &events, &monitor) => result.err(),
         };
         if let Some(error) = error {

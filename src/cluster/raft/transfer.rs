@@ -4,8 +4,8 @@
 //! has installed the snapshot. No step has a timeout: a transfer takes as long as the link needs,
 //! and the connection closes by itself when either side stops responding.
 //!
-//! The leader ends a transfer early if another route is better (see `peer::reroute`). openraft then
-//! starts the next one.
+//! openraft repeats a transfer that has failed. If an outage of the link has broken it, the next one
+//! takes a relay (see `peer::outages`).
 
 use std::sync::Arc;
 
@@ -79,7 +79,7 @@ pub(super) async fn send(
     let index = meta.last_log_id.map_or(0, |id| id.index);
     let bytes = stored.bytes();
 
-    let relayed = peer.around_flapping_link();
+    let relayed = peer.around_recent_outage();
     let peer = relayed.as_ref().unwrap_or(peer);
 
     let (sender, mut receiver) = peer.open_stream(CallKind::Snapshot).await?;
@@ -87,7 +87,7 @@ pub(super) async fn send(
     let started = Instant::now();
     tracing::info!(node, index, bytes, "sending a snapshot to a member");
 
-    let reroute = peer.wait_for_reroute(&receiver);
+    let watching = peer.watch_for_outages(&receiver);
     let exchange = async {
         let header = TransferHeader { vote, meta, bytes: is_size_sent.then_some(bytes) };
         sender.send(header.encode()).await?;
@@ -106,10 +106,7 @@ pub(super) async fn send(
     let response: Result<Bytes, String> = tokio::select! {
         biased;
         response = exchange => response,
-        reroute = reroute => {
-            transfer.cancel();
-            Err(reroute.to_string())
-        }
+        never = watching => match never {},
     };
 
     let took_ms = elapsed_ms(started);

@@ -4,7 +4,7 @@
 //! Two rules are checked. A member whose link carries more than the writes becomes ready within a
 //! small multiple of one transfer. And whether it does or not, the others keep their write rate and
 //! their disk space. The transfer has to find the right route for that: either the link from the
-//! leader flaps, or a relay reaches the member first, but is much slower.
+//! leader flaps, or it has a short outage, and the relays are much slower.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -46,15 +46,14 @@ const WRITE_DELAY_US_MAX: u64 = 2_000_000;
 const CHECK_INTERVAL_US: u64 = 1_000_000;
 /// How long a flapping link is down, and how long it works in between.
 const OUTAGE_US: u64 = 3_000_000;
-/// What a flapping link may cost in addition. It takes two outages to notice it, and the first
-/// transfer can start right after one.
+/// What a flapping link may cost in addition. The first transfer can start right after an outage,
+/// and takes five seconds to fail in the next one.
 const FLAPPING_US: u64 = 2 * 2 * OUTAGE_US;
-/// How much earlier a returning member is reached through a relay than over a sufficient link.
-const RELAY_LEAD_US: u64 = 3_000_000;
-/// When such a link has its only outage after that, which is during the transfer.
-const SINGLE_OUTAGE_AT_US: u64 = 11_000_000;
-/// What a transfer that starts on the wrong route may cost.
-const WRONG_ROUTE_US: u64 = 6_000_000;
+/// How long only the leader reaches a member that returns over a sufficient link. A transfer that
+/// started on a relay would stay there.
+const LEADER_LEAD_US: u64 = 3_000_000;
+/// When such a link has its only outage after that. It delays the transfer, but does not break it.
+const SINGLE_OUTAGE_AT_US: u64 = 8_000_000;
 /// How many times slower the detours around a sufficient link are.
 const DETOUR_SLOWDOWN: u64 = 5;
 
@@ -184,11 +183,10 @@ impl SlowMember {
         let is_last_check = elapsed_us + CHECK_INTERVAL_US > LENGTH_MS * 1_000;
         let has_state =
             world.node(self.member).is_some_and(|node| node.local().get(BUSY_PATH).is_some());
+        let returned_us = elapsed_us.saturating_sub(AWAY_MS * 1_000);
         let is_cut = match self.plan.link {
             Link::Sufficient => {
-                let returned_us = elapsed_us.saturating_sub(AWAY_MS * 1_000);
-                returned_us < RELAY_LEAD_US
-                    || (SINGLE_OUTAGE_AT_US..SINGLE_OUTAGE_AT_US + OUTAGE_US).contains(&returned_us)
+                (SINGLE_OUTAGE_AT_US..SINGLE_OUTAGE_AT_US + OUTAGE_US).contains(&returned_us)
             }
             Link::Flapping => elapsed_us / OUTAGE_US % 2 == 1 && !is_last_check && !has_state,
             Link::Insufficient => false,
@@ -197,8 +195,15 @@ impl SlowMember {
         for (from, to) in [(self.leader, self.member), (self.member, self.leader)] {
             world.links.set_cut(from, to, is_cut);
         }
-        if is_cut {
-            world.links.break_transfers(self.leader, self.member, true);
+
+        match self.plan.link {
+            Link::Sufficient => {
+                for relay in world.ids().into_iter().filter(|id| *id != self.leader) {
+                    world.links.set_cut(relay, self.member, returned_us < LEADER_LEAD_US);
+                }
+            }
+            Link::Flapping if is_cut => world.links.break_transfers(self.leader, self.member, true),
+            Link::Flapping | Link::Insufficient => {}
         }
     }
 
@@ -213,8 +218,8 @@ impl SlowMember {
         }
 
         let transfer_us = self.plan.transfer_us();
-        let flapping_us = if self.plan.link == Link::Flapping { FLAPPING_US } else { 0 };
-        let limit_us = WRONG_ROUTE_US + flapping_us + TRANSFERS_MAX * transfer_us + MARGIN_US;
+        let outages_us = if self.plan.link == Link::Flapping { FLAPPING_US } else { OUTAGE_US };
+        let limit_us = outages_us + TRANSFERS_MAX * transfer_us + MARGIN_US;
         if world.is_ready(self.member) {
             self.has_been_ready = true;
             checkers.record(Moment::MemberCatchesUp);

@@ -202,14 +202,14 @@ fn a_snapshot_arrives_over_a_link_that_flaps() {
 }
 
 #[test]
-fn a_snapshot_takes_a_relay_once_its_link_is_down_again() {
+fn a_snapshot_takes_a_relay_once_an_outage_has_broken_it() {
     let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
     for from in [leader, other] {
         world.links.set_bandwidth(from, lagging, 100_000);
     }
     start_direct_transfer(&mut world, lagging, other);
 
-    // A transfer takes 10 s, so only one that starts in the second outage can finish in time.
+    // A transfer takes 10 s, so only one that starts before the second outage can finish in time.
     for _ in 0..3 {
         pass(&mut world, 3_000);
         set_cut(&world, leader, lagging, true);
@@ -217,7 +217,7 @@ fn a_snapshot_takes_a_relay_once_its_link_is_down_again() {
         pass(&mut world, 3_500);
         set_cut(&world, leader, lagging, false);
     }
-    within(&mut world, 4_500, "the node has caught up", |world| has_caught_up(world, lagging));
+    within(&mut world, 2_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
 /// Like [`start_with_lagging_follower`]. A transfer takes 10 s, but 50 s through the third node.
@@ -239,14 +239,16 @@ fn a_snapshot_keeps_its_link_after_a_reset() {
 }
 
 #[test]
-fn a_snapshot_keeps_its_link_after_a_single_outage() {
+fn a_snapshot_keeps_its_link_through_outages_that_it_survives() {
     let (mut world, [leader, lagging, other]) = start_with_narrow_relay();
     start_direct_transfer(&mut world, lagging, other);
 
-    pass(&mut world, 3_000);
-    set_cut(&world, leader, lagging, true);
-    pass(&mut world, 3_500);
-    set_cut(&world, leader, lagging, false);
+    for _ in 0..2 {
+        pass(&mut world, 2_000);
+        set_cut(&world, leader, lagging, true);
+        pass(&mut world, 3_500);
+        set_cut(&world, leader, lagging, false);
+    }
     within(&mut world, 15_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
@@ -279,34 +281,19 @@ fn a_snapshot_keeps_its_link_after_its_receiver_has_lost_power() {
 }
 
 #[test]
-fn a_snapshot_leaves_a_relay_that_has_only_found_the_member_first() {
-    for outage_ms in sample([5_000, 3_000]) {
-        let (mut world, [leader, lagging, _]) = start_with_narrow_relay();
-        set_cut(&world, leader, lagging, true);
-        world.boot(lagging);
-        pass(&mut world, outage_ms);
-        assert!(has_detour(&mut world, leader, lagging));
-
-        set_cut(&world, leader, lagging, false);
-        within(&mut world, 20_000, "the node has caught up", |it| has_caught_up(it, lagging));
-    }
-}
-
-#[test]
-fn a_snapshot_does_not_leave_its_relay_for_a_link_that_is_down_again() {
+fn a_snapshot_stays_on_its_relay_when_a_slower_direct_link_returns() {
     let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
+    world.links.set_bandwidth(leader, lagging, 20_000);
     world.links.set_bandwidth(other, lagging, 100_000);
     set_cut(&world, leader, lagging, true);
     world.boot(lagging);
 
     // The node has to be confirmed through the relay before it accepts a snapshot.
     pass(&mut world, 8_000);
+    assert!(has_detour(&mut world, leader, lagging));
 
-    // The probes of the busy link do not notice the second outage before the detour ends.
     set_cut(&world, leader, lagging, false);
-    pass(&mut world, 2_500);
-    set_cut(&world, leader, lagging, true);
-    within(&mut world, 9_000, "the node has caught up", |world| has_caught_up(world, lagging));
+    within(&mut world, 12_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
 #[test]

@@ -18,10 +18,6 @@ use crate::peer::dialer::Routing;
 /// that long starts afresh.
 const RETURN_FACTOR_MAX: u32 = 32;
 
-/// A brief detour lasts at most this many times that first wait: once for the rest of the outage,
-/// once for a probe that was sent during it to fail, and once for the wait itself.
-const BRIEF_DETOUR_FACTOR: u32 = 3;
-
 /// A path over which a probe has succeeded.
 struct Detour {
     hops: Vec<NodeId>,
@@ -55,33 +51,6 @@ impl Router {
                 last_return = Some((Instant::now(), delay));
             }
         }
-    }
-
-    /// Returns whether the route to `to` returns to a working direct link about as soon as it can.
-    /// Waits until that is known.
-    pub(in crate::peer) async fn is_detour_brief(&self, to: NodeId) -> bool {
-        let returned = self.wait_for_link(to, |link| !link.route.is_detour() && !link.is_broken());
-        timeout(BRIEF_DETOUR_FACTOR * self.timing.link_return, returned).await.is_ok()
-    }
-
-    /// Records that a long transfer has found the direct link to `to` down.
-    pub(in crate::peer) fn record_outage(&self, to: NodeId) {
-        let now = Instant::now();
-        self.update_link(to, |link| {
-            if self.is_recent(link.last_outage.replace(now)) {
-                link.last_repeated_outage = Some(now);
-            }
-        });
-    }
-
-    /// Returns whether long transfers have recently found the direct link to `to` down repeatedly.
-    pub(in crate::peer) fn is_flapping(&self, to: NodeId) -> bool {
-        let state = self.state.borrow();
-        self.is_recent(state.links.get(&to).and_then(|link| link.last_repeated_outage))
-    }
-
-    fn is_recent(&self, outage: Option<Instant>) -> bool {
-        outage.is_some_and(|at| at.elapsed() < self.timing.link_return * RETURN_FACTOR_MAX)
     }
 
     /// Waits until the direct link is the better route again: it has worked for `delay`, or it

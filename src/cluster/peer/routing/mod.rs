@@ -187,6 +187,16 @@ impl Router {
         self.state.borrow().table.shortest_path(to, Some(to))
     }
 
+    /// Records that a long transfer has found the direct link to `to` down.
+    pub(super) fn record_outage(&self, to: NodeId) {
+        self.update_link(to, |link| link.last_outage = Some(Instant::now()));
+    }
+
+    /// Returns when a long transfer last found the direct link to `to` down.
+    pub(super) fn last_outage(&self, to: NodeId) -> Option<Instant> {
+        self.state.borrow().links.get(&to)?.last_outage
+    }
+
     /// Like [`Peer::new`], for a member whose connections take a detour when they need one.
     pub(crate) fn peer(
         self: &Arc<Self>,

@@ -35,11 +35,6 @@ impl Route {
     pub(in crate::peer) fn is_detour(&self) -> bool {
         !self.hops.is_empty()
     }
-
-    /// Returns whether it leads through another node. A callback is a detour, but does not.
-    pub(in crate::peer) fn has_relays(&self) -> bool {
-        self.hops.len() > 1
-    }
 }
 
 /// This node's link to one member.
@@ -58,8 +53,6 @@ pub(super) struct LinkState {
     round_trips: VecDeque<Duration>,
     /// When a long transfer last found the direct link down, while a relay worked.
     pub(super) last_outage: Option<Instant>,
-    /// When that last happened soon after another outage.
-    pub(super) last_repeated_outage: Option<Instant>,
     /// Whether the member runs a version that supports tunnels.
     pub(super) supports_tunnels: bool,
 
@@ -87,7 +80,6 @@ impl LinkState {
             broken_since: None,
             round_trips: VecDeque::new(),
             last_outage: None,
-            last_repeated_outage: None,
             supports_tunnels: false,
             needs_callbacks: false,
             offered_callbacks_at: None,

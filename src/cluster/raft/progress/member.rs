@@ -139,11 +139,6 @@ impl MemberProgress {
         }
     }
 
-    /// Forgets a transfer that is about to start over. Unlike a failure, this causes no pause.
-    pub(super) fn cancel_transfer(&mut self) {
-        self.transfer = None;
-    }
-
     pub(super) fn end_transfer(&mut self, is_installed: bool, now_ms: u64) {
         let Some(transfer) = self.transfer.take() else { return };
 

@@ -232,11 +232,6 @@ impl TransferGuard {
         self.with_member(|member, now_ms| member.record_sent(bytes as u64, now_ms));
     }
 
-    /// Ends the transfer, which is about to start over on another route.
-    pub(in crate::raft) fn cancel(&self) {
-        self.with_member(|member, _| member.cancel_transfer());
-    }
-
     /// Ends the transfer, which has succeeded.
     pub(in crate::raft) fn finish(mut self) {
         self.is_installed = true;
