@@ -327,3 +327,39 @@ async fn a_provider_stream_that_has_lost_its_grant_drops_a_key_that_is_no_longer
     assert_eq!(api.send(&format!("PUT {key}"), &owner, "off").await.status, 200);
     assert_eq!(resume_providers(&api, since).await.next().await.field("event"), "reset");
 }
+
+#[tokio::test]
+async fn a_resumed_provider_stream_drops_a_former_instance_that_is_hidden_before_it_catches_up() {
+    let api = start().await;
+    let (_, token) = api.open_long_session().await;
+    let owner = [("roost-session", token.as_str())];
+    let key = "/etcd/service/web/=a";
+    let create = format!("POST /v1/znodes{key}?mode=ephemeral&parents=true");
+    assert_eq!(api.send(&create, &owner, r#"{"Addr":"192.0.2.2:80"}"#).await.status, 201);
+
+    let since = api.node.local().zxid();
+    assert_eq!(api.send(&format!("PUT /v1/znodes{key}"), &owner, "off").await.status, 200);
+    let mut events = resume_providers(&api, since).await;
+
+    write_as_ann(&api, &format!("PUT /v1/acl{key}"), json!({ "acl": only_ann() })).await;
+    assert_eq!(events.next().await.field("event"), "reset");
+}
+
+#[tokio::test]
+async fn a_provider_stream_notices_a_grant_that_it_has_had_only_within_one_delivery() {
+    let api = start_secured().await;
+    let mut events = resume_providers(&api, api.node.local().zxid()).await;
+
+    // This fills the delivery's first chunk, so the list's event is encoded later.
+    let large = json!({ "host": "192.0.2.3", "port": 80, "padding": "x".repeat(70_000) });
+    write_as_superuser(&api, "POST /v1/znodes/services/web/providers/large", large).await;
+
+    with_temporary_list(&api, async || {
+        assert!(next_change(&mut events).await.contains("large"));
+        grant_folder(&api, "service").await;
+        assert!(next_change(&mut events).await.contains(LIST));
+        assert!(api.send("DELETE /v1/access/grants/service", &SUPERUSER, "").await.status < 300);
+    })
+    .await;
+    assert_eq!(events.next().await.field("event"), "reset");
+}

@@ -38,6 +38,8 @@ pub(crate) struct Viewer {
     /// The [fingerprint](Tree::rules_fingerprint) of the rules that have applied to everything that
     /// a subscriber of a service knows. `None` if they may have changed.
     pub(crate) rules: Option<u64>,
+    /// The zxid from which the client has resumed, unless it has had a snapshot since.
+    pub(crate) resumed_from: Option<Zxid>,
 }
 
 /// What a subscriber's current permissions mean for a delivery.
@@ -74,15 +76,17 @@ impl Viewer {
 
     /// Checks `delivery` against the permissions in `tree`, which is the node's current state.
     pub(crate) fn review(&mut self, delivery: &Delivery, tree: &Tree) -> Review {
-        if self.other_layouts.is_some() {
-            self.track_rules(delivery, tree);
+        if let Delivery::Snapshot { tree, .. } = delivery {
+            self.start_from_snapshot(tree);
+        }
+        self.check_rules(tree);
 
-            // A layout decides which znodes are instances.
-            if let Delivery::Messages { messages, .. } = delivery
-                && (has_layout_changed(messages, tree) || self.may_miss_removal(messages, tree))
-            {
-                return Review::Reset;
-            }
+        // A layout decides which znodes are instances.
+        if self.other_layouts.is_some()
+            && let Delivery::Messages { messages, .. } = delivery
+            && (has_layout_changed(messages, tree) || self.may_miss_removal(messages, tree))
+        {
+            return Review::Reset;
         }
 
         // A watched znode can also be created with a list that hides it, and an etcd key comes
@@ -93,10 +97,7 @@ impl Viewer {
                 || (is_etcd_path(event.path.as_str()) && !tree.discloses(&event.path, authority))
         };
         let may_be_denied = match delivery {
-            Delivery::Snapshot { tree, .. } => {
-                self.permissions_checked = tree.zxid();
-                true
-            }
+            Delivery::Snapshot { .. } => true,
             Delivery::Messages { messages, .. } => {
                 messages.iter().any(|message| message.events().any(is_hidden))
             }
@@ -116,15 +117,19 @@ impl Viewer {
         }
     }
 
-    /// Keeps [`Viewer::rules`] up to date. A change to other clients' rules does not affect it.
-    fn track_rules(&mut self, delivery: &Delivery, tree: &Tree) {
-        let mut checked = self.permissions_checked;
-        if let Delivery::Snapshot { tree, .. } = delivery {
-            self.rules = Some(tree.rules_fingerprint(&self.authority));
-            checked = tree.zxid();
+    /// Records that `snapshot` replaces everything that the client knows.
+    fn start_from_snapshot(&mut self, snapshot: &Tree) {
+        self.permissions_checked = snapshot.zxid();
+        self.resumed_from = None;
+        if self.other_layouts.is_some() {
+            self.rules = Some(snapshot.rules_fingerprint(&self.authority));
         }
+    }
 
-        if tree.last_rule_change() > checked {
+    /// Forgets [`Viewer::rules`] if the client has different ones in `tree`. Call this for every
+    /// state by which its events are judged.
+    fn check_rules(&mut self, tree: &Tree) {
+        if tree.last_rule_change() > self.permissions_checked {
             self.rules.take_if(|rules| *rules != tree.rules_fingerprint(&self.authority));
         }
     }
@@ -149,7 +154,9 @@ impl Viewer {
     /// Returns whether a change to an access control list after `since` has hidden a watched znode
     /// from the client, or revealed one.
     pub(crate) fn has_readability_changed(&self, tree: &Tree, since: Zxid) -> bool {
-        if self.other_layouts.as_ref().is_some_and(|it| it.has_readability_changed(tree, since)) {
+        if let Some(other_layouts) = &self.other_layouts
+            && other_layouts.has_readability_changed(tree, since, self.resumed_from)
+        {
             return true;
         }
 
@@ -401,6 +408,8 @@ impl WatchEvents {
     /// Writes pending changes until the chunk is full.
     fn write_pending(&mut self, out: &mut Vec<u8>) {
         let tree = self.node.local();
+        self.viewer.check_rules(&tree);
+
         while out.len() < CHUNK_BYTES {
             let Some(message) = self.pending.pop_front() else { break };
             let start = out.len();

@@ -166,6 +166,7 @@ fn subscribe(
         session: caller.session,
         permissions_checked: tree.zxid(),
         rules,
+        resumed_from: position,
     };
     if since.is_some() && is_from_other_cluster {
         subscription.reset(ResetReason::NotReached);

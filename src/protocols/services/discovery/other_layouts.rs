@@ -50,7 +50,13 @@ impl OtherLayouts {
     }
 
     /// Returns whether a change of permissions after `since` may have hidden or revealed instances.
-    pub(crate) fn has_readability_changed(&self, tree: &Tree, since: Zxid) -> bool {
+    /// `resumed_from` is where the client's replay of earlier events has started, if it has one.
+    pub(crate) fn has_readability_changed(
+        &self,
+        tree: &Tree,
+        since: Zxid,
+        resumed_from: Option<Zxid>,
+    ) -> bool {
         // The parent of the native folder is a Curator list, but usually has nothing to hide.
         let is_used = |(path, list): &(&ZnodePath, List<'_>)| {
             let state = tree.services().list(path.as_str());
@@ -68,10 +74,12 @@ impl OtherLayouts {
                 && tree.layouts().list_at(path).is_some_and(|list| self.includes(&list))
         };
 
-        // An etcd key that has kept its value was not an instance before either.
+        // An etcd key that has kept its value was not an instance before either. A replay skips
+        // the events of a hidden key, so the client may still have the value from its start.
+        let known_at = resumed_from.unwrap_or(since);
         let is_former_instance = |path: &ZnodePath| {
             path.parent_str().is_some_and(is_deleted_list)
-                && tree.get(path.as_str()).is_none_or(|znode| znode.stat().mzxid > since)
+                && tree.get(path.as_str()).is_none_or(|znode| znode.stat().mzxid > known_at)
         };
         tree.has_readability_changed(since, &self.authority, |path| {
             is_deleted_list(path.as_str()) || is_former_instance(path)
