@@ -25,9 +25,10 @@ use super::stream::StreamMonitor;
 const SILENCE: Duration = Duration::from_millis(2 * PEER_PING_MS);
 /// The pause between two checks during one silence.
 const CHECK_PAUSE: Duration = Duration::from_millis(250);
-/// For this long after an outage, new transfers take a relay. That is enough for the connection
-/// that the outage has broken to time out, and for the retry to start.
-const AVOIDANCE: Duration = Duration::from_millis(2 * PEER_SILENCE_MS_MAX);
+/// For this long after an outage, new transfers take a relay. The silence had begun before the
+/// outage was noticed, so a connection that it has broken times out sooner than this. A later
+/// failure has another cause.
+const AVOIDANCE: Duration = Duration::from_millis(PEER_SILENCE_MS_MAX);
 
 impl Dialer {
     /// See [`Peer::watch_for_outages`](super::Peer::watch_for_outages).

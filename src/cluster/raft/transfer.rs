@@ -4,8 +4,8 @@
 //! has installed the snapshot. No step has a timeout: a transfer takes as long as the link needs,
 //! and the connection closes by itself when either side stops responding.
 //!
-//! openraft repeats a transfer that has failed. If an outage of the link has broken it, the next one
-//! takes a relay (see `peer::outages`).
+//! openraft repeats a transfer that has failed. If an outage of the link has broken it, the next
+//! one takes a relay (see `peer::outages`).
 
 use std::sync::Arc;
 

@@ -253,6 +253,22 @@ fn a_snapshot_keeps_its_link_through_outages_that_it_survives() {
 }
 
 #[test]
+fn a_snapshot_keeps_its_link_after_a_reset_that_follows_an_unrelated_outage() {
+    let (mut world, [leader, lagging, other]) = start_with_narrow_relay();
+    start_direct_transfer(&mut world, lagging, other);
+
+    pass(&mut world, 1_000);
+    set_cut(&world, leader, lagging, true);
+    pass(&mut world, 3_500);
+    set_cut(&world, leader, lagging, false);
+
+    pass(&mut world, 5_500);
+    assert!(!has_caught_up(&world, lagging));
+    world.links.break_transfers(leader, lagging, false);
+    within(&mut world, 15_000, "the node has caught up", |world| has_caught_up(world, lagging));
+}
+
+#[test]
 fn a_snapshot_keeps_its_link_after_its_receiver_has_paused() {
     for pause_ms in sample([5_000, 3_000, 8_000]) {
         let (mut world, [_, lagging, other]) = start_with_narrow_relay();
