@@ -71,7 +71,9 @@ class Cli:
         self.process.stdin.write("quit\n")
         self.process.stdin.close()
         for line in self.process.stdout:
-            if line.startswith("WatchedEvent "):
+            # The last changes of the connection's state depend on a race between zkCli's own threads. With any server, it
+            # can exit before it has printed `Closed`, or print `Disconnected` first.
+            if line.startswith("WatchedEvent ") and " type:None " not in line:
                 self.events.append(line.rstrip("\n"))
         self.process.wait()
         self.timer.cancel()
