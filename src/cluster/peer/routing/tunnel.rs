@@ -93,15 +93,22 @@ impl Router {
             return Err(PeerError::Unreachable(format!("node {next} is not a member")));
         };
 
-        let hop = if is_broken {
+        let callback = if is_broken {
             let opening = self.state.borrow().patience(&[next], CONNECT_ROUND_TRIPS);
             let limit = Duration::from_millis(PEER_CONNECT_MS_MAX) + opening;
             timeout(limit, self.take_callback(next)).await.map_err(|_| {
                 PeerError::Unreachable(format!("node {next} has opened no connection to this node"))
             })?
         } else {
-            let peer = self.direct_peer(next, &addr);
-            self.observe_connect(next, peer.open_stream(CallKind::Relay)).await?
+            None
+        };
+
+        let hop = match callback {
+            Some(hop) => hop,
+            None => {
+                let peer = self.direct_peer(next, &addr);
+                self.observe_connect(next, peer.open_stream(CallKind::Relay)).await?
+            }
         };
 
         hop.0.send(codec::encode(&remaining).into()).await?;
@@ -213,17 +220,26 @@ impl Router {
         });
     }
 
-    /// Waits for a callback from `from`, and returns the newest one that is still open.
-    async fn take_callback(&self, from: NodeId) -> Hop {
+    /// Waits for a callback from `from`, and returns the newest one that is still open. Returns
+    /// `None` once the direct link works again, because the member then stops opening callbacks.
+    async fn take_callback(&self, from: NodeId) -> Option<Hop> {
         loop {
-            self.wait_for_link(from, |link| !link.callbacks.is_empty()).await;
+            let has_callback = self.wait_for(|state| {
+                let link = state.links.get(&from)?;
+                let has_callback = !link.callbacks.is_empty();
+                (has_callback || !link.is_broken()).then_some(has_callback)
+            });
+            if !has_callback.await {
+                return None;
+            }
+
             let newest = self.update(|state| state.links.get_mut(&from)?.callbacks.pop_back());
 
             // Nothing arrives on an unused callback except its end.
             if let Some(mut hop) = newest
                 && hop.1.next().now_or_never().is_none()
             {
-                return hop;
+                return Some(hop);
             }
         }
     }
@@ -268,4 +284,66 @@ async fn copy_bytes((sender, mut receiver): Hop, pipe: DuplexStream) -> Result<(
     };
 
     tokio::try_join!(biased; sending, receiving).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::future::pending;
+
+    use bytes::Bytes;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::peer::testing::MemoryLinks;
+    use crate::peer::{Handler, Hello, Net, NodeIdentity, Secret, serve};
+    use crate::timing::Timing;
+
+    /// A member that accepts streams, but opens no callbacks.
+    struct Member;
+
+    impl Handler for Member {
+        fn call(
+            &self,
+            _: &Hello,
+            _: CallKind,
+            _: Bytes,
+        ) -> BoxFuture<'static, Result<Bytes, String>> {
+            pending().boxed()
+        }
+
+        fn stream(
+            &self,
+            _: &Hello,
+            _: CallKind,
+            _: StreamSender,
+            mut receiver: StreamReceiver,
+        ) -> BoxFuture<'static, ()> {
+            async move { while let Some(Ok(_)) = receiver.next().await {} }.boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tunnel_stops_waiting_for_a_callback_when_the_direct_link_works_again() {
+        let links = MemoryLinks::default();
+        let identity = |node| NodeIdentity::new(node, 7, Secret::new(b"the cluster's secret"));
+        let shutdown = CancellationToken::new();
+
+        let acceptor = links.at("b").listen("b").await.unwrap();
+        tokio::spawn(serve(acceptor, identity(2), Arc::new(Member), shutdown.clone()));
+
+        // The link is added without its probes, so only this test changes its state.
+        let acceptor = links.at("a").listen("a").await.unwrap();
+        let timing = Timing::new(100, 400, 800);
+        let (router, _acceptor) =
+            Router::new(Arc::new(links.at("a")), acceptor, identity(1), timing, shutdown);
+        router.update(|state| state.set_members(&BTreeMap::from([(2, "b".to_owned())]), true));
+        router.update_link(2, |link| link.probe_fault = Some(PeerError::Timeout));
+
+        let mut opening = router.open_path(&[2]).boxed();
+        assert!((&mut opening).now_or_never().is_none());
+
+        router.update_link(2, |link| link.probe_fault = None);
+        assert_eq!(opening.await.err(), None);
+    }
 }
