@@ -160,10 +160,16 @@ async fn read_parameters(
 
 /// Builds a successful response from the JSON `data`. Versions 2 and 3 wrap it in an envelope.
 pub(super) fn json_response(version: ApiVersion, data: &str) -> Response {
-    let body = match version {
-        ApiVersion::V1 => data.to_owned(),
-        _ => format!(r#"{{"code":0,"message":"success","data":{data}}}"#),
+    json_response_from_chunks(version, [data.as_bytes(), b""])
+}
+
+/// Like [`json_response`], for data in two chunks. It copies them only once.
+fn json_response_from_chunks(version: ApiVersion, [head, tail]: [&[u8]; 2]) -> Response {
+    let (prefix, suffix) = match version {
+        ApiVersion::V1 => ("", ""),
+        _ => (r#"{"code":0,"message":"success","data":"#, "}"),
     };
+    let body = [prefix.as_bytes(), head, tail, suffix.as_bytes()].concat();
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
@@ -424,8 +430,8 @@ impl NacosRequest<'_> {
                 return json_response(self.version, &list.list.hosts_json(&filter));
             }
             let times = (list.time_ms, HTTP_CACHE_MS);
-            let info = list.list.service_info(&name.grouped(), &name, &filter, times).concat();
-            json_response(self.version, &String::from_utf8_lossy(&info))
+            let [head, tail] = list.list.service_info(&name.grouped(), &name, &filter, times);
+            json_response_from_chunks(self.version, [&head, &tail])
         };
         let network = Peer::client_network(self.parts.extensions.get());
         let bytes = list.list.unfiltered.len();

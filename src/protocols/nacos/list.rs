@@ -202,16 +202,33 @@ impl InstanceList {
 
     /// Encodes the instances that match `filter` as a JSON array.
     pub(super) fn hosts_json(&self, filter: &ListFilter) -> String {
-        let mut hosts = String::from("[");
-        for instance in self.instances.iter().filter(|instance| instance.is_listed) {
-            let is_healthy = self.is_healthy(instance);
-            if is_in_clusters(instance, &filter.clusters) && (is_healthy || !filter.only_healthy) {
-                let comma = if hosts.len() > 1 { "," } else { "" };
-                let result = write!(hosts, r#"{comma}{{"healthy":{is_healthy},{}"#, instance.json);
-                result.expect("it is written to memory");
-            }
+        self.encode_hosts("", filter, "")
+    }
+
+    /// Like [`InstanceList::hosts_json`], between `prefix` and `suffix`.
+    ///
+    /// The text is allocated once. A list can be as large as the whole state, and the copies that a
+    /// growing buffer leaves behind could exhaust the memory of a small node.
+    fn encode_hosts(&self, prefix: &str, filter: &ListFilter, suffix: &str) -> String {
+        const HOST_OVERHEAD_MAX: usize = r#",{"healthy":false,"#.len();
+
+        let hosts = self.instances.iter().filter(|instance| {
+            instance.is_listed
+                && is_in_clusters(instance, &filter.clusters)
+                && (!filter.only_healthy || self.is_healthy(instance))
+        });
+        let bytes: usize = hosts.clone().map(|host| HOST_OVERHEAD_MAX + host.json.len()).sum();
+        let mut json = String::with_capacity(prefix.len() + "[]".len() + bytes + suffix.len());
+
+        json.extend([prefix, "["]);
+        for (position, host) in hosts.enumerate() {
+            let comma = if position > 0 { "," } else { "" };
+            let is_healthy = self.is_healthy(host);
+            let result = write!(json, r#"{comma}{{"healthy":{is_healthy},{}"#, host.json);
+            result.expect("it is written to memory");
         }
-        hosts + "]"
+        json.extend(["]", suffix]);
+        json
     }
 
     /// Returns whether `other` looks identical to clients.
@@ -242,11 +259,11 @@ impl InstanceList {
 
     /// Encodes the part of a `ServiceInfo` that depends only on the instances and `filter`.
     fn encode_tail(&self, filter: &ListFilter) -> String {
-        format!(
-            r#""checksum":"","allIPs":false,"allIps":false,"reachProtectionThreshold":{},"valid":true,"hosts":{}}}"#,
+        let prefix = format!(
+            r#""checksum":"","allIPs":false,"allIps":false,"reachProtectionThreshold":{},"valid":true,"hosts":"#,
             self.is_protected,
-            self.hosts_json(filter),
-        )
+        );
+        self.encode_hosts(&prefix, filter, "}")
     }
 }
 
