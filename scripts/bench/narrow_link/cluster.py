@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import threading
@@ -56,7 +57,7 @@ class NarrowCluster(Cluster):
         self.earlier_detours += self.count_detours()
 
     def count_detours(self) -> int:
-        return sum(self.log(node).count("using a detour") for node in self.disks) - self.earlier_detours
+        return sum(count_departures(self.log(node)) for node in self.disks) - self.earlier_detours
 
     def kill(self, node: int) -> None:
         process = self.processes.pop(node)
@@ -96,6 +97,23 @@ class NarrowCluster(Cluster):
         index = self.system.status(1)["last_log"]
         if time_until(lambda: (self.system.status(1)["purged"] or 0) > index, 120) is None:
             raise TrialError("the leader has not purged its log")
+
+
+def count_departures(log: str) -> int:
+    """Counts how often a node has left a direct link for a detour.
+
+    A change from one detour to another does not count. A member that has just started is often reached
+    over a detour at first, and a snapshot can fill its link before the return to the direct route.
+    """
+    departures = 0
+    detoured: set[str] = set()
+    for event, member in re.findall(r"(using a detour|works again).* node=(\d+)", log):
+        if event == "works again":
+            detoured.discard(member)
+        elif member not in detoured:
+            detoured.add(member)
+            departures += 1
+    return departures
 
 
 def random_text(length: int) -> str:
