@@ -162,7 +162,7 @@ impl Peer {
     }
 
     /// Records the outages of the direct link while the long transfer that has been opened with
-    /// `receiver` is silent. Never returns.
+    /// `receiver` is stalled. Never returns.
     pub(crate) fn watch_for_outages(
         &self,
         receiver: &StreamReceiver,

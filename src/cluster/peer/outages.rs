@@ -20,12 +20,12 @@ use super::dialer::{Dialer, Routing};
 use super::routing::Router;
 use super::stream::StreamMonitor;
 
-/// After this long without a ping, a transfer checks its link. The receiver's pings travel in the
-/// opposite direction, so they do not queue behind the transfer.
-const SILENCE: Duration = Duration::from_millis(2 * PEER_PING_MS);
-/// The pause between two checks during one silence.
+/// A transfer checks its link after this long without a ping, or without room in its queue. The
+/// receiver's pings travel in the opposite direction, so they do not queue behind the transfer.
+const STALL: Duration = Duration::from_millis(2 * PEER_PING_MS);
+/// The pause between two checks during one stall.
 const CHECK_PAUSE: Duration = Duration::from_millis(250);
-/// For this long after an outage, new transfers take a relay. The silence had begun before the
+/// For this long after an outage, new transfers take a relay. The stall had begun before the
 /// outage was noticed, so a connection that it has broken times out sooner than this. A later
 /// failure has another cause.
 const AVOIDANCE: Duration = Duration::from_millis(PEER_SILENCE_MS_MAX);
@@ -36,15 +36,15 @@ impl Dialer {
         let Routing::Current(router) = &self.routing else { return pending().await };
 
         loop {
-            let silent_since = stream.last_received();
-            let is_silent = || stream.last_received() == silent_since;
-            sleep_until(silent_since + SILENCE).await;
+            let stalled_since = stream.stalled_since();
+            let is_stalled = || stream.stalled_since() == stalled_since;
+            sleep_until(stalled_since + STALL).await;
 
             // The relay comes first. A member that returns between the two checks would otherwise
             // look like a broken link.
-            let is_outage = is_silent()
+            let is_outage = is_stalled()
                 && self.can_connect_through_relay(router).await
-                && is_silent()
+                && is_stalled()
                 && !self.can_connect_directly().await;
 
             if is_outage {

@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use roost_core::limits::{
-    PEER_PAYLOAD_BYTES_MAX, PEER_PING_MS, PEER_QUEUE_BYTES_MAX, RELAY_QUEUE_BYTES_MAX,
+    PEER_PAYLOAD_BYTES_MAX, PEER_PING_MS, PEER_QUEUE_BYTES_MAX, PEER_SILENCE_MS_MAX,
+    RELAY_QUEUE_BYTES_MAX,
 };
 use roost_net::threads::boxed;
 
@@ -35,6 +36,7 @@ const BATCHES_MAX: usize = 2;
 pub struct StreamSender {
     outbox: Outbox,
     failure: Arc<OnceLock<PeerError>>,
+    monitor: StreamMonitor,
 }
 
 impl StreamSender {
@@ -46,7 +48,12 @@ impl StreamSender {
         if payload.len() > PEER_PAYLOAD_BYTES_MAX {
             return Err(PeerError::TooLarge(payload.len()));
         }
-        self.outbox.push(Message::Item(payload)).await.ok_or_else(|| close_reason(&self.failure))
+
+        self.monitor.0.lock().sending_since = Some(Instant::now());
+        let queued = self.outbox.push(Message::Item(payload)).await;
+        self.monitor.0.lock().sending_since = None;
+
+        queued.ok_or_else(|| close_reason(&self.failure))
     }
 }
 
@@ -61,14 +68,32 @@ pub struct StreamReceiver {
 
 /// Observes the connection of a stream while its halves are in use.
 #[derive(Clone)]
-pub(super) struct StreamMonitor {
-    last_received: Arc<Mutex<Instant>>,
+pub(super) struct StreamMonitor(Arc<Mutex<Activity>>);
+
+struct Activity {
+    /// When the last frame arrived, including pings.
+    last_received: Instant,
+    /// Since when an item has been waiting for room in the queue.
+    sending_since: Option<Instant>,
 }
 
 impl StreamMonitor {
-    /// Returns when the last frame arrived, including pings.
-    pub(super) fn last_received(&self) -> Instant {
-        *self.last_received.lock()
+    fn new() -> StreamMonitor {
+        let activity = Activity { last_received: Instant::now(), sending_since: None };
+        StreamMonitor(Arc::new(Mutex::new(activity)))
+    }
+
+    /// Returns since when the connection has made no progress in one of its directions. If only
+    /// outgoing packets are lost, pings keep arriving, but the queue stops draining.
+    pub(super) fn stalled_since(&self) -> Instant {
+        let Activity { last_received, sending_since } = *self.0.lock();
+
+        // The remote side closes a connection on which nothing arrives. If it is still open after
+        // that timeout, the queue is waiting for a slow reader or a slow link.
+        let silence_max = Duration::from_millis(PEER_SILENCE_MS_MAX);
+        let blocked_since = sending_since.filter(|since| since.elapsed() < silence_max);
+
+        blocked_since.map_or(last_received, |since| since.min(last_received))
     }
 }
 
@@ -120,9 +145,9 @@ pub(super) fn start(
         outbox(if is_short { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
     let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
-    let monitor = StreamMonitor { last_received: Arc::new(Mutex::new(Instant::now())) };
+    let monitor = StreamMonitor::new();
 
-    let sender = StreamSender { outbox, failure: failure.clone() };
+    let sender = StreamSender { outbox, failure: failure.clone(), monitor: monitor.clone() };
     let receiver = StreamReceiver {
         incoming,
         buffered: VecDeque::new(),
@@ -182,7 +207,7 @@ async fn read<R: AsyncRead + Unpin>(
             }
             body => Some(body?),
         };
-        *monitor.last_received.lock() = Instant::now();
+        monitor.0.lock().last_received = Instant::now();
 
         // Collect every frame that is already buffered into one batch.
         let mut items = Vec::new();

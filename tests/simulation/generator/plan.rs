@@ -138,7 +138,7 @@ impl Plan {
         } else if seed % 12 == 8 {
             let link = match seed % 48 {
                 8 => Link::Sufficient,
-                32 => Link::Flapping,
+                32 => Link::Flapping { is_one_way: seed % 96 == 80 },
                 _ => Link::Insufficient,
             };
             return plan.with_slow_member(random, link);

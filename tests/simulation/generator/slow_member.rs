@@ -63,8 +63,9 @@ pub(super) enum Link {
     /// It carries more than the writes, but only from the leader. A detour carries less.
     Sufficient,
     /// It carries as much, from every node. Until the member has the state, the one from the
-    /// leader has outages, which stall transfers.
-    Flapping,
+    /// leader has outages, which stall transfers. In a one-way outage, the member's pings still
+    /// reach the leader.
+    Flapping { is_one_way: bool },
     /// It carries less than the writes.
     Insufficient,
 }
@@ -87,7 +88,9 @@ impl SlowMemberPlan {
                 one_of(random, &[30, 50]),
             ),
             // The failed attempts need time too.
-            Link::Flapping => (random.random_range(10..=15), random.random_range(8..=10), 30),
+            Link::Flapping { .. } => {
+                (random.random_range(10..=15), random.random_range(8..=10), 30)
+            }
             Link::Insufficient => (random.random_range(20..=25), one_of(random, &[1, 5]), 200),
         };
         let link_bytes_per_s = strength * NARROW_BYTES_PER_S_STEP;
@@ -188,13 +191,15 @@ impl SlowMember {
             Link::Sufficient => {
                 (SINGLE_OUTAGE_AT_US..SINGLE_OUTAGE_AT_US + OUTAGE_US).contains(&returned_us)
             }
-            Link::Flapping => elapsed_us / OUTAGE_US % 2 == 1 && !is_last_check && !has_state,
+            Link::Flapping { .. } => {
+                elapsed_us / OUTAGE_US % 2 == 1 && !is_last_check && !has_state
+            }
             Link::Insufficient => false,
         };
 
-        for (from, to) in [(self.leader, self.member), (self.member, self.leader)] {
-            world.links.set_cut(from, to, is_cut);
-        }
+        let is_one_way = self.plan.link == Link::Flapping { is_one_way: true };
+        world.links.set_cut(self.leader, self.member, is_cut);
+        world.links.set_cut(self.member, self.leader, is_cut && !is_one_way);
 
         match self.plan.link {
             Link::Sufficient => {
@@ -202,8 +207,10 @@ impl SlowMember {
                     world.links.set_cut(relay, self.member, returned_us < LEADER_LEAD_US);
                 }
             }
-            Link::Flapping if is_cut => world.links.break_transfers(self.leader, self.member, true),
-            Link::Flapping | Link::Insufficient => {}
+            Link::Flapping { .. } if is_cut => {
+                world.links.break_transfers(self.leader, self.member, true);
+            }
+            Link::Flapping { .. } | Link::Insufficient => {}
         }
     }
 
@@ -218,7 +225,8 @@ impl SlowMember {
         }
 
         let transfer_us = self.plan.transfer_us();
-        let outages_us = if self.plan.link == Link::Flapping { FLAPPING_US } else { OUTAGE_US };
+        let is_flapping = matches!(self.plan.link, Link::Flapping { .. });
+        let outages_us = if is_flapping { FLAPPING_US } else { OUTAGE_US };
         let limit_us = outages_us + TRANSFERS_MAX * transfer_us + MARGIN_US;
         if world.is_ready(self.member) {
             self.has_been_ready = true;

@@ -203,21 +203,24 @@ fn a_snapshot_arrives_over_a_link_that_flaps() {
 
 #[test]
 fn a_snapshot_takes_a_relay_once_an_outage_has_broken_it() {
-    let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
-    for from in [leader, other] {
-        world.links.set_bandwidth(from, lagging, 100_000);
-    }
-    start_direct_transfer(&mut world, lagging, other);
+    for is_one_way in [true, false] {
+        let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
+        for from in [leader, other] {
+            world.links.set_bandwidth(from, lagging, 100_000);
+        }
+        start_direct_transfer(&mut world, lagging, other);
 
-    // A transfer takes 10 s, so only one that starts before the second outage can finish in time.
-    for _ in 0..3 {
-        pass(&mut world, 3_000);
-        set_cut(&world, leader, lagging, true);
-        world.links.break_transfers(leader, lagging, true);
-        pass(&mut world, 3_500);
-        set_cut(&world, leader, lagging, false);
+        // A transfer takes 10 s, so it must start before the second outage to finish in time.
+        for _ in 0..3 {
+            pass(&mut world, 3_000);
+            world.links.set_cut(leader, lagging, true);
+            world.links.set_cut(lagging, leader, !is_one_way);
+            world.links.break_transfers(leader, lagging, true);
+            pass(&mut world, 3_500);
+            set_cut(&world, leader, lagging, false);
+        }
+        within(&mut world, 2_000, "the node has caught up", |world| has_caught_up(world, lagging));
     }
-    within(&mut world, 2_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
 /// Like [`start_with_lagging_follower`]. A transfer takes 10 s, but 50 s through the third node.
