@@ -36,16 +36,17 @@ impl Dialer {
         let Routing::Current(router) = &self.routing else { return pending().await };
 
         loop {
-            let stalled_since = stream.stalled_since();
-            let is_stalled = || stream.stalled_since() == stalled_since;
-            sleep_until(stalled_since + STALL).await;
+            let is_stalled = || stream.stalled_since().elapsed() >= STALL;
+            sleep_until(stream.stalled_since() + STALL).await;
 
             // The relay comes first. A member that returns between the two checks would otherwise
-            // look like a broken link.
+            // look like a broken link. And if the transfer has moved on by the end, the connection
+            // may have timed out only because it was queued behind the transfer.
             let is_outage = is_stalled()
                 && self.can_connect_through_relay(router).await
                 && is_stalled()
-                && !self.can_connect_directly().await;
+                && !self.can_connect_directly().await
+                && is_stalled();
 
             if is_outage {
                 router.record_outage(self.to);
@@ -58,6 +59,11 @@ impl Dialer {
     pub(super) fn around_recent_outage(&self) -> Option<Dialer> {
         let Routing::Current(router) = &self.routing else { return None };
         router.last_outage(self.to).filter(|at| at.elapsed() < AVOIDANCE)?;
+
+        // The router's own detour may be a callback, which is as fast as the direct link.
+        if router.is_bypassing_broken_link(self.to) {
+            return None;
+        }
         self.through_relay(router)
     }
 

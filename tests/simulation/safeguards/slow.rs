@@ -272,6 +272,18 @@ fn a_snapshot_keeps_its_link_after_a_reset_that_follows_an_unrelated_outage() {
 }
 
 #[test]
+fn a_snapshot_takes_a_callback_once_a_firewall_has_broken_it() {
+    let (mut world, [leader, lagging, other]) = start_with_narrow_relay();
+    start_direct_transfer(&mut world, lagging, other);
+
+    pass(&mut world, 3_000);
+    world.links.set_blocked(leader, lagging, true);
+    world.links.break_connections(leader, lagging, true);
+    world.links.break_transfers(leader, lagging, true);
+    within(&mut world, 25_000, "the node has caught up", |world| has_caught_up(world, lagging));
+}
+
+#[test]
 fn a_snapshot_keeps_its_link_after_its_receiver_has_paused() {
     for pause_ms in sample([5_000, 3_000, 8_000]) {
         let (mut world, [_, lagging, other]) = start_with_narrow_relay();

@@ -187,6 +187,12 @@ impl Router {
         self.state.borrow().table.shortest_path(to, Some(to))
     }
 
+    /// Returns whether the direct link to `to` is known to be broken, and has a detour.
+    pub(super) fn is_bypassing_broken_link(&self, to: NodeId) -> bool {
+        let state = self.state.borrow();
+        state.links.get(&to).is_some_and(|link| link.is_broken() && link.route.is_detour())
+    }
+
     /// Records that a long transfer has found the direct link to `to` down.
     pub(super) fn record_outage(&self, to: NodeId) {
         self.update_link(to, |link| link.last_outage = Some(Instant::now()));
