@@ -23,6 +23,7 @@ use roost_core::types::{Error, Feature, Op, SessionId, Zxid};
 
 use super::request::context::RequestContext;
 use super::request::extract::{Fingerprint, with_fingerprint};
+use super::request::guards;
 use super::request::layer::Next;
 use super::{Caller, HttpResult, HttpServer, ServiceError, answer};
 use crate::services::auth::Identified;
@@ -88,6 +89,8 @@ async fn respond_to_keyed(server: &HttpServer, mut request: Request, next: &Next
     if request.extensions().get::<Fingerprint>().is_none() {
         request = with_fingerprint(request, server).await?;
     }
+
+    guards::wait_until_support_is_known(node).await?;
     if !node.local().has(Feature::Guards) {
         return Ok(next.run(request).await);
     }
