@@ -6,14 +6,15 @@ use std::sync::Arc;
 use roost_core::identity::ClientId;
 use roost_core::policy::Reach;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
-use roost_core::watch::{WatchMode, Watched};
+use roost_core::types::{AclId, Error, Event, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
+use roost_core::watch::{Message, WatchMode, Watched};
 
 use crate::fair_limit::{ClientNetwork, FairLimit};
 use crate::node::{
-    AuditLine, Channel, ChannelWatches, ClientStream, Happened, HistoryEntry, Inbox, Node,
-    NodeAccess, NodeCluster, NodeInstances, NodeMonitoring, NodeSessions, NodeStats, NodeWatching,
-    Owners, OwningConnection, StartError, SubscriberList, Subscription, View, WorkTurn,
+    AuditLine, Channel, ChannelWatches, ClientStream, Delivery, Happened, HistoryEntry, Inbox,
+    Node, NodeAccess, NodeCluster, NodeInstances, NodeMonitoring, NodeSessions, NodeStats,
+    NodeWatching, Owners, OwningConnection, StartError, SubscriberList, Subscription, View,
+    WorkTurn,
 };
 
 /// The result of [`NodeSessions::reserve_response_memory`].
@@ -408,5 +409,23 @@ impl Subscription {
     #[deprecated(since = "0.6.0", note = "renamed to `with_every_change`")]
     pub fn of_each_change(self) -> Subscription {
         self.with_every_change()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.14.0", note = "use `screen_delivery`")]
+    pub fn screen(&mut self, delivery: Delivery, authority: &[AclId]) -> Delivery {
+        self.screen_delivery(delivery, authority, |_, _| false)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.14.0", note = "use `screen_replayed`")]
+    pub fn screen_messages(
+        &self,
+        messages: Vec<Message>,
+        authority: &[AclId],
+        with_previous: bool,
+        is_wanted: impl Fn(&Event) -> bool,
+    ) -> Result<Vec<Message>, Zxid> {
+        self.screen_replayed(messages, authority, with_previous, is_wanted, |_, _| false)
     }
 }

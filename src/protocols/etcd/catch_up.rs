@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use roost_core::tree::{Replay, Tree};
-use roost_core::types::{AclId, Data, EventKind, KeyChange, KeyRange, Zxid};
+use roost_core::tree::{Replay, Tree, permits};
+use roost_core::types::{AclId, Data, EventKind, KeyChange, KeyRange, Perms, Zxid};
 use roost_core::watch::Change;
 
 /// The revisions between the position of a watch and the retained transactions.
@@ -65,8 +65,14 @@ impl Gap<'_> {
                 continue;
             }
 
+            // A deletion reveals no value, so a private successor does not prevent it.
+            let removes_known_key = now.is_none()
+                && event.stat.czxid <= self.after
+                && permits(&event.acl, self.authority, Perms::READ);
+
             match self.tree.replay((replaced_at, event), true, self.authority) {
                 Replay::Deliver => changes.push(KeyChange { zxid, key, now }),
+                Replay::Skip if removes_known_key => changes.push(KeyChange { zxid, key, now }),
                 Replay::Skip => {}
                 Replay::Unavailable => return None,
             }

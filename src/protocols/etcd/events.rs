@@ -148,13 +148,20 @@ impl KeyWatch {
             && denial.is_none_or(|denial| !denial.is_enforced)
     }
 
-    /// See [`Subscription::screen_messages`].
+    /// See [`Subscription::screen_replayed`].
     fn screen(&self, messages: Vec<Delivered>) -> Result<Vec<Delivered>, Zxid> {
-        self.subscription.screen_messages(
+        self.subscription.screen_replayed(
             messages,
             &self.authority,
             self.request.prev_kv,
             |event| event.path.key().is_some_and(|key| self.range.contains(&key)),
+            // The client never gets a key that was created within the replay and is private now.
+            |_, event| {
+                event.stat.czxid <= self.upto
+                    && event.key_before(&self.range).is_some()
+                    && event.key_after(&self.range).is_none()
+                    && !self.request.filters.contains(&DELETE)
+            },
         )
     }
 

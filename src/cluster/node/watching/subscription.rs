@@ -7,12 +7,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use roost_core::identity::client_address;
+use roost_core::identity::{client_address, permits};
 use roost_core::limits::{
     FILTER_BYTES, FILTERS_MAX, SUBSCRIPTION_BYTES, SUBSCRIPTIONS_MAX, WATCHED_BYTES_MAX,
 };
 use roost_core::tree::{Replay, Tree};
-use roost_core::types::{AclId, Error, Event, Feature, SessionId, ZnodePath, Zxid};
+use roost_core::types::{AclId, Error, Event, Feature, Perms, SessionId, ZnodePath, Zxid};
 use roost_core::watch::{Message, Selection, Start, SubscriberId, UnreadChanges, Watched};
 use roost_net::process::{count_budget, memory_budget};
 
@@ -358,10 +358,16 @@ impl Subscription {
 
     /// Removes the replayed events that a client may not see from `delivery`. If it would miss one
     /// that it needs, returns a snapshot instead. Every caller that sends the values of events must
-    /// use this or [`Subscription::screen_messages`].
-    pub fn screen(&mut self, delivery: Delivery, authority: &[AclId]) -> Delivery {
+    /// use this or [`Subscription::screen_replayed`], which also explains `is_removal`.
+    pub fn screen_delivery(
+        &mut self,
+        delivery: Delivery,
+        authority: &[AclId],
+        is_removal: impl Fn(&Tree, &Event) -> bool,
+    ) -> Delivery {
         let Delivery::Messages { messages, upto, tree } = delivery else { return delivery };
-        if let Ok(messages) = self.screen_messages(messages, authority, false, |_| true) {
+        if let Ok(messages) = self.screen_replayed(messages, authority, false, |_| true, is_removal)
+        {
             return Delivery::Messages { messages, upto, tree };
         }
 
@@ -372,16 +378,21 @@ impl Subscription {
     /// Removes the replayed events that a client may not see, or that `is_wanted` rejects.
     /// `with_previous` is whether the client also gets the values that events replace.
     ///
+    /// `is_removal` tells whether the client would get an event as a deletion, as it may for a
+    /// drain. Such an event is not skipped just because a private znode has taken the path since.
+    /// The client would keep the old one, whose real deletion then means nothing to it.
+    ///
     /// Changes that happen during the subscription are returned as they are, in O(1). Their own
     /// access control lists are the current ones at that moment, and the caller checks those.
     ///
     /// Fails with the zxid of the last event that is [unavailable](Replay::Unavailable).
-    pub fn screen_messages(
+    pub fn screen_replayed(
         &self,
         mut messages: Vec<Message>,
         authority: &[AclId],
         with_previous: bool,
         is_wanted: impl Fn(&Event) -> bool,
+        is_removal: impl Fn(&Tree, &Event) -> bool,
     ) -> Result<Vec<Message>, Zxid> {
         if messages.first().is_none_or(|first| first.change.zxid() > self.joined) {
             return Ok(messages);
@@ -397,7 +408,16 @@ impl Subscription {
 
             let mut indexes = Vec::new();
             for (index, event) in message.events().filter(|(_, event)| is_wanted(event)) {
-                match tree.replay((zxid, event), with_previous, authority) {
+                let mut replay = tree.replay((zxid, event), with_previous, authority);
+                if replay == Replay::Skip
+                    && permits(&event.acl, authority, Perms::READ)
+                    && is_removal(&tree, event)
+                {
+                    // A deletion by itself reveals no value.
+                    replay = if with_previous { Replay::Unavailable } else { Replay::Deliver };
+                }
+
+                match replay {
                     Replay::Deliver => indexes.push(index as u32),
                     Replay::Skip => {}
                     Replay::Unavailable => unavailable = Some(zxid),

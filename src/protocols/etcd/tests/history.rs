@@ -39,7 +39,7 @@ async fn delete(router: &Router, key: &str) {
 
 /// Starts a drain of the instance at `key`, or ends the drain if it has one. Does nothing if the
 /// instance does not exist.
-async fn toggle_drain(node: &Node, key: &str) {
+pub(super) async fn toggle_drain(node: &Node, key: &str) {
     let path = ZnodePath::from_key(key.as_bytes()).unwrap();
     let tree = node.local();
     if tree.get(path.as_str()).is_none() {

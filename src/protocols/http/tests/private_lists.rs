@@ -345,6 +345,71 @@ async fn a_resumed_provider_stream_drops_a_former_instance_that_is_hidden_before
     assert_eq!(events.next().await.field("event"), "reset");
 }
 
+/// Registers an instance at `path`, and returns the zxid at which a consumer has seen it.
+async fn register_at(api: &TestApi, path: &str, data: &'static str) -> Zxid {
+    let (_, token) = api.open_long_session().await;
+    let create = format!("POST /v1/znodes{path}?mode=ephemeral&parents=true");
+    assert_eq!(api.send(&create, &[("roost-session", &token)], data).await.status, 201);
+    api.node.local().zxid()
+}
+
+async fn replace_with_private_znode(api: &TestApi, path: &str) {
+    let ops = json!([
+        { "op": "delete", "path": path },
+        { "op": "create", "path": path, "data": "secret", "acl": only_ann() },
+    ]);
+    write_as_ann(api, "POST /v1/multi", json!({ "ops": ops })).await;
+}
+
+#[tokio::test]
+async fn a_resumed_poll_drops_a_drained_provider_that_has_a_private_successor() {
+    let api = start().await;
+    let path = format!("{LIST}/192.0.2.1:80");
+    let since = register_at(&api, &path, INSTANCE).await;
+
+    let drain = json!({ "instance": path, "deadline_ms": 600_000, "wait": "none" });
+    write_as_ann(&api, "POST /v1/drain", drain).await;
+    replace_with_private_znode(&api, &path).await;
+
+    let polled = api.get(&format!("/v1/poll?watch=subtree:{LIST}&since={since}")).await.json();
+    assert_eq!(polled["changes"][0]["changes"], json!([{ "kind": "deleted", "path": path }]));
+    assert_eq!(polled["changes"].as_array().unwrap().len(), 1, "{polled}");
+}
+
+#[tokio::test]
+async fn a_resumed_provider_stream_drops_a_former_instance_that_has_a_private_successor() {
+    for (path, data) in [
+        ("/etcd/service/web/=a", r#"{"Addr":"192.0.2.2:80"}"#),
+        ("/service/web/provider/a", INSTANCE),
+    ] {
+        let api = start().await;
+        let since = register_at(&api, path, data).await;
+
+        assert_eq!(api.send(&format!("PUT /v1/znodes{path}"), &[], "off").await.status, 200);
+        replace_with_private_znode(&api, path).await;
+
+        let event = resume_providers(&api, since).await.next().await;
+        assert_eq!(event.field("event"), "change", "{path}");
+        let change: Value = serde_json::from_str(event.field("data")).unwrap();
+        assert_eq!(change["changes"], json!([{ "kind": "deleted", "path": path }]));
+    }
+}
+
+#[tokio::test]
+async fn a_private_successor_does_not_reset_a_stream_that_gets_the_deletion() {
+    let api = start().await;
+    let path = format!("{LIST}/a");
+    let since = register_at(&api, &path, INSTANCE).await;
+
+    let moved = r#"{"host":"192.0.2.1","port":81}"#;
+    assert_eq!(api.send(&format!("PUT /v1/znodes{path}"), &[], moved).await.status, 200);
+    replace_with_private_znode(&api, &path).await;
+
+    let change = next_change(&mut resume_providers(&api, since).await).await;
+    let change: Value = serde_json::from_str(&change).unwrap();
+    assert_eq!(change["changes"], json!([{ "kind": "deleted", "path": path }]));
+}
+
 #[tokio::test]
 async fn a_provider_stream_notices_a_grant_that_it_has_had_only_within_one_delivery() {
     let api = start_secured().await;

@@ -201,16 +201,30 @@ impl Viewer {
         in_listing
     }
 
-    /// Encodes `event`, which is at `index` in `message`, or returns `None` if the client does not
-    /// get it.
-    fn encode(&self, message: &Message, index: usize, event: &Event, tree: &Tree) -> Option<Bytes> {
+    /// Returns what translates `event`, if it is outside the native folder of the client's service.
+    fn translator_of(&self, event: &Event) -> Option<&OtherLayouts> {
         let is_native = |folder: &Filter| {
             is_listing_of(folder, &event.path)
                 || (folder.path == event.path && event.kind != EventKind::DataChanged)
         };
-        if let Some(other_layouts) = &self.other_layouts
-            && !self.filters.iter().any(is_native)
-        {
+        self.other_layouts.as_deref().filter(|_| !self.filters.iter().any(is_native))
+    }
+
+    /// Removes the replayed events that the client may not see from a `delivery` of `subscription`.
+    pub(crate) fn screen(&self, subscription: &mut Subscription, delivery: Delivery) -> Delivery {
+        subscription.screen_delivery(delivery, &self.authority, |tree, event| {
+            let kind = match self.translator_of(event) {
+                Some(other_layouts) => other_layouts.translate(tree, event).map(|it| it.kind),
+                None => self.kind_of(event, tree),
+            };
+            kind == Some(EventKind::Deleted)
+        })
+    }
+
+    /// Encodes `event`, which is at `index` in `message`, or returns `None` if the client does not
+    /// get it.
+    fn encode(&self, message: &Message, index: usize, event: &Event, tree: &Tree) -> Option<Bytes> {
+        if let Some(other_layouts) = self.translator_of(event) {
             let event = other_layouts.translate(tree, event).filter(|event| self.may_see(event))?;
             return Some(encode_event(&event));
         }
@@ -366,7 +380,7 @@ impl EventSource for WatchEvents {
             };
             self.progress_after = PROGRESS_INTERVAL;
 
-            let delivery = self.subscription.screen(delivery, &self.viewer.authority);
+            let delivery = self.viewer.screen(&mut self.subscription, delivery);
             match self.viewer.review(&delivery, &self.node.local()) {
                 Review::Deliver => self.handle_delivery(delivery, out),
                 Review::Reset => self.subscription.reset(ResetReason::Skipped),

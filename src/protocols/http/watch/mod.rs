@@ -301,7 +301,7 @@ pub(crate) async fn poll(
             () = server.stop().cancelled() => None,
         };
 
-        let delivery = subscription.screen(delivery.ok_or(Error::Stopping)?, &viewer.authority);
+        let delivery = viewer.screen(&mut subscription, delivery.ok_or(Error::Stopping)?);
         let current = server.node().local();
         if viewer.review(&delivery, &current) != Review::Deliver {
             authorize(&server, &caller, &current, &viewer.filters)?;
