@@ -9,6 +9,9 @@ use crate::world::World;
 
 /// How long the cluster may take to adapt to a fault, or to recover from one.
 const SETTLING_US: u64 = 10_000_000;
+/// How long a node may take to get the leader's list of overdue sessions after a cut has ended. The
+/// leader sends it every 0.5 s.
+const HEARING_US: u64 = 600_000;
 
 /// The times until which the faults excuse something, in µs.
 #[derive(Default)]
@@ -21,6 +24,8 @@ pub(crate) struct Conditions {
     impaired_until_us: BTreeMap<NodeId, u64>,
     /// When each node last lost what it had only in memory.
     forgot_us: BTreeMap<NodeId, u64>,
+    /// When each node was last cut off from all others.
+    cut_off_us: BTreeMap<NodeId, u64>,
     nodes: Vec<NodeId>,
     /// The start and the end of each period in which some node was not reading its sockets.
     pauses: Vec<(u64, u64)>,
@@ -62,11 +67,29 @@ impl Conditions {
             self.forgot_us.extend(self.nodes.iter().map(|id| (*id, now_us)));
         }
 
+        if matches!(kind, Kind::Isolation | Kind::OutgoingCut | Kind::IncomingCut) {
+            self.record_cut_off(world, node);
+        }
+
         if matches!(kind, Kind::Pause | Kind::Suspension) {
             match self.pauses.last_mut() {
                 Some((_, end_us)) if now_us - *end_us < 100_000 => *end_us = now_us,
                 _ => self.pauses.push((now_us, now_us)),
             }
+        }
+    }
+
+    /// Records that `node` is cut off. If it is the leader, its successor may have to rely on a node
+    /// that has only just returned. Guarantee 15 then lets the count of a silent session start over.
+    fn record_cut_off(&mut self, world: &World, node: NodeId) {
+        let now_us = world.now_us;
+        let is_recent = |at_us: &u64| now_us - at_us < HEARING_US;
+        let is_new = !self.cut_off_us.insert(node, now_us).as_ref().is_some_and(is_recent);
+
+        let unavailable = self.cut_off_us.values().filter(|at_us| is_recent(at_us)).count();
+        let lacks_majority = unavailable > 1 && 2 * unavailable >= self.nodes.len();
+        if is_new && lacks_majority && world.leader() == Some(node) {
+            self.forgot_us.extend(self.nodes.iter().map(|id| (*id, now_us)));
         }
     }
 

@@ -64,6 +64,13 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     602_519_096,
     // Not a fault in roost: the simulated link to a distant node carried less than the writes.
     602_519_095,
+    // A poll kept a drained provider, because a private znode had taken its place.
+    815_300_210,
+    // A node that was still joining dropped the guard of a write, which was applied twice.
+    815_300_387,
+    // Not a fault in roost: a leader was cut off before a returning voter had heard from it, which
+    // lets the count of a silent session start over.
+    815_300_459,
 ];
 
 /// A search of this many seeds must have every dangerous moment.
