@@ -61,7 +61,7 @@ impl Dialer {
         router.last_outage(self.to).filter(|at| at.elapsed() < AVOIDANCE)?;
 
         // The router's own detour may be a callback, which is as fast as the direct link.
-        if router.is_bypassing_broken_link(self.to) {
+        if router.is_bypassing_broken_link(self.to) || router.claim_retry_after_block(self.to) {
             return None;
         }
         self.through_relay(router)

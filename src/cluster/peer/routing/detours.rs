@@ -16,7 +16,7 @@ use crate::peer::dialer::Routing;
 /// Every change of the route closes connections, so each return to a link that flaps waits twice as
 /// long as the last one. The wait grows to this many times the first. A link that has worked for
 /// that long starts afresh.
-const RETURN_FACTOR_MAX: u32 = 32;
+pub(super) const RETURN_FACTOR_MAX: u32 = 32;
 
 /// A path over which a probe has succeeded.
 struct Detour {

@@ -193,6 +193,19 @@ impl Router {
         state.links.get(&to).is_some_and(|link| link.is_broken() && link.route.is_detour())
     }
 
+    /// Returns whether a transfer may try the direct link to `to` again, because its outage has only
+    /// blocked this node's connections. A block that keeps coming back would break every attempt,
+    /// so only one is granted until the link has been stable for a while.
+    pub(super) fn claim_retry_after_block(&self, to: NodeId) -> bool {
+        let stable_time = self.timing.link_return * detours::RETURN_FACTOR_MAX;
+        self.update(|state| {
+            // A detour without a relay shows that callbacks have worked during the outage.
+            let link = state.links.get_mut(&to).filter(|link| link.route.hops == [to]);
+            let previous = link.map(|link| link.last_retry_claim.replace(Instant::now()));
+            previous.is_some_and(|at| at.is_none_or(|at| at.elapsed() >= stable_time))
+        })
+    }
+
     /// Records that a long transfer has found the direct link to `to` down.
     pub(super) fn record_outage(&self, to: NodeId) {
         self.update_link(to, |link| link.last_outage = Some(Instant::now()));

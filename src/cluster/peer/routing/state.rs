@@ -53,6 +53,8 @@ pub(super) struct LinkState {
     round_trips: VecDeque<Duration>,
     /// When a long transfer last found the direct link down, while a relay worked.
     pub(super) last_outage: Option<Instant>,
+    /// When a transfer last asked to try the direct link again after a one-way block.
+    pub(super) last_retry_claim: Option<Instant>,
     /// Whether the member runs a version that supports tunnels.
     pub(super) supports_tunnels: bool,
 
@@ -80,6 +82,7 @@ impl LinkState {
             broken_since: None,
             round_trips: VecDeque::new(),
             last_outage: None,
+            last_retry_claim: None,
             supports_tunnels: false,
             needs_callbacks: false,
             offered_callbacks_at: None,
