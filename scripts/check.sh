@@ -448,6 +448,6 @@ fi
 # The same holds for the trials with a slow member, whose clients have to keep up their rate.
 if [ "$long" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
     build_optimized && step scripts/bench/storm.py --binary "$target/release/roost" --ratio --share 0.3
-    step scripts/bench/slow_member.py "$target/release/roost" --only long-snapshot never-keeps-up
+    step scripts/bench/slow_member.py "$target/release/roost" --only long-snapshot brief-block never-keeps-up
 fi
 report

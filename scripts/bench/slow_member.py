@@ -5,7 +5,7 @@
     scripts/bench/slow_member.py target/release/roost --only long-snapshot --logs logs
     scripts/bench/slow_member.py target/release/roost --only long-snapshot --old OLD --old-nodes 3
 
-Requires root, `ip`, `tc`, util-linux and a C compiler. All trials take about 15 minutes.
+Requires root, `ip`, `tc`, `nft`, util-linux and a C compiler. All trials take about 15 minutes.
 
 Each trial gets a new three-node cluster with default settings, on a private network. Node 1 is the
 leader, and node 3 or a new node 4 is the slow one. narrow_link/trials.py describes the trials. Exits

@@ -69,6 +69,18 @@ class NarrowCluster(Cluster):
         limits = ["rate", f"{bytes_per_s}bps", "burst", "16kb", "latency", f"{QUEUE_MS}ms"]
         subprocess.run(["tc", "qdisc", "replace", "dev", f"port{node}", "root", "tbf", *limits], check=True)
 
+    def narrow_links(self, node: int, bytes_per_s: dict[int, int]) -> None:
+        """Limits what is sent to `node` separately for each sender in `bytes_per_s`."""
+        port = f"dev port{node}"
+        commands = [f"qdisc add {port} root handle 1: htb"]
+        for sender, rate in bytes_per_s.items():
+            commands += [
+                f"class add {port} parent 1: classid 1:{sender} htb rate {rate}bps burst 16kb",
+                f"qdisc add {port} parent 1:{sender} bfifo limit {rate * QUEUE_MS // 1000 + 16_000}",
+                f"filter add {port} parent 1: protocol ip u32 match ip src {host(sender)}/32 flowid 1:{sender}",
+            ]
+        subprocess.run(["tc", "-batch", "-"], input="\n".join(commands), text=True, capture_output=True, check=True)
+
     def is_ready(self, node: int) -> bool:
         with contextlib.suppress(OSError):
             return self.system.is_ready(node)

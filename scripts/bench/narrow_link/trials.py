@@ -7,8 +7,10 @@ from collections.abc import Callable
 from functools import partial
 
 from imperfect.cluster import NEW_NODE, VOTERS, Setup
-from partial_network.network import host
+from partial_network.catalog import Fault
+from partial_network.network import host, set_broken_links
 from partial_network.systems import Roost
+from partial_network.trial import wait_until
 
 from .cluster import NarrowCluster, Writers, time_until
 
@@ -69,6 +71,30 @@ def long_snapshot(trial: Trial) -> None:
 
     trial.expect_in_time("the node is ready", partial(cluster.is_ready, SLOW), 3 * 19)
     trial.expect_no_detours(cluster)
+
+
+def brief_block(trial: Trial) -> None:
+    """A firewall blocks the leader's connections for 5.5 s. A snapshot takes 19 s, but 190 s through node 2."""
+    cluster = trial.start_cluster()
+    cluster.stop(SLOW)
+    cluster.store("state", 180, 100_000)
+    writers = Writers(per_s=300, values=5, value_bytes=20)
+    cluster.wait_for_purge()
+    writers.stopped.set()
+
+    # The transfer has to start on a connection that the leader has opened, or it would survive.
+    cluster.narrow_links(SLOW, {1: MB, 2: MB // 10})
+    set_broken_links(VOTERS, Fault.BLOCK, [(SLOW, 1), (SLOW, 2), (2, SLOW)])
+    cluster.start(SLOW)
+    wait_until("the transfer has started", lambda: "receiving a snapshot" in cluster.log(SLOW))
+
+    for blocked, length_s in (([], 6), ([(1, SLOW)], 5.5)):
+        set_broken_links(VOTERS, Fault.BLOCK, blocked)
+        time.sleep(length_s)
+    set_broken_links(VOTERS, Fault.BLOCK, [])
+
+    trial.expect_in_time("the snapshot arrives", lambda: "received a snapshot" in cluster.log(SLOW), 2 * 19)
+    trial.expect("stopped sending a snapshot" in cluster.log(1), "the block has broken a transfer")
 
 
 def never_keeps_up(trial: Trial, is_learner: bool) -> None:
@@ -188,6 +214,7 @@ def slow_join(trial: Trial) -> None:
 
 TRIALS: dict[str, Callable[[Trial], None]] = {
     "long-snapshot": long_snapshot,
+    "brief-block": brief_block,
     "never-keeps-up": partial(never_keeps_up, is_learner=False),
     "slow-learner": partial(never_keeps_up, is_learner=True),
     "restart-check": restart_check,
