@@ -79,8 +79,9 @@ impl Conditions {
         }
     }
 
-    /// Records that `node` is cut off. If it is the leader, its successor may have to rely on a node
-    /// that has only just returned. Guarantee 15 then lets the count of a silent session start over.
+    /// Records that `node` is cut off. If it is the leader, its successor may have to rely on a
+    /// node that has only just returned. Guarantee 15 then lets the count of a silent session start
+    /// over.
     fn record_cut_off(&mut self, world: &World, node: NodeId) {
         let now_us = world.now_us;
         let is_recent = |at_us: &u64| now_us - at_us < HEARING_US;

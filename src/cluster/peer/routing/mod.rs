@@ -193,9 +193,9 @@ impl Router {
         state.links.get(&to).is_some_and(|link| link.is_broken() && link.route.is_detour())
     }
 
-    /// Returns whether a transfer may try the direct link to `to` again, because its outage has only
-    /// blocked this node's connections. A block that keeps coming back would break every attempt,
-    /// so only one is granted until the link has been stable for a while.
+    /// Returns whether a transfer may try the direct link to `to` again, because its outage has
+    /// only blocked this node's connections. A block that keeps coming back would break every
+    /// attempt, so only one is granted until the link has been stable for a while.
     pub(super) fn claim_retry_after_block(&self, to: NodeId) -> bool {
         let stable_time = self.timing.link_return * detours::RETURN_FACTOR_MAX;
         self.update(|state| {

@@ -333,8 +333,8 @@ impl Tree {
             .flat_map(move |bounds| last_deleted.range::<_, [u8]>(bounds));
         let mut changes: Vec<KeyChange> = Vec::new();
         for (key, zxid) in deleted.filter(|(_, zxid)| **zxid > after) {
-            // The transaction that deleted the key may also have recreated it. The put then replaces
-            // the deletion, but only for a client that gets it.
+            // The transaction that deleted the key may also have recreated it. The put then
+            // replaces the deletion, but only for a client that gets it.
             let is_replaced = self.get_key(key).is_some_and(|(_, znode)| {
                 znode.czxid == *zxid && permits(&znode.acl, authority, Perms::READ)
             });
