@@ -285,3 +285,54 @@ impl Router {
         self.wait_for(|state| predicate(state.links.get(&to)?).then_some(())).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::peer::Secret;
+    use crate::peer::testing::MemoryLinks;
+
+    /// Returns a router that reaches node 2 over `hops`. The link is added without its probes, so
+    /// only the test changes its state.
+    async fn router_with_route(hops: &[NodeId]) -> Arc<Router> {
+        let net = MemoryLinks::default().at("a");
+        let acceptor = net.listen("a").await.unwrap();
+        let identity = NodeIdentity::new(1, 7, Secret::new(b"the cluster's secret"));
+        let timing = Timing::new(100, 400, 800);
+        let (router, _acceptor) =
+            Router::new(Arc::new(net), acceptor, identity, timing, CancellationToken::new());
+
+        router.update(|state| state.set_members(&BTreeMap::from([(2, "b".to_owned())]), true));
+        router.update_link(2, |link| link.set_route(hops.to_vec()));
+        router
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_block_that_keeps_coming_back_gets_only_one_direct_retry() {
+        let router = router_with_route(&[2]).await;
+        let stable_time = router.timing.link_return * detours::RETURN_FACTOR_MAX;
+        assert!(router.claim_retry_after_block(2));
+
+        // Each block starts the wait again.
+        for _ in 0..3 {
+            advance(stable_time - Duration::from_secs(1)).await;
+            assert!(!router.claim_retry_after_block(2));
+        }
+
+        advance(stable_time).await;
+        assert!(router.claim_retry_after_block(2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_outage_without_working_callbacks_gets_no_direct_retry() {
+        let without_detour = router_with_route(&[]).await;
+        assert!(!without_detour.claim_retry_after_block(2));
+
+        let with_relay = router_with_route(&[3, 2]).await;
+        assert!(!with_relay.claim_retry_after_block(2));
+    }
+}
