@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderName, Method};
+use axum::http::{HeaderName, Method, header};
 use tokio::time::timeout;
 
 use roost_cluster::node::{Node, Purpose};
@@ -129,6 +129,16 @@ fn check_gate(
         _ => None,
     };
     check_authenticated(node, parts.extensions.get(), identified, required_right)
+}
+
+/// Repeats the checks of [`authenticate`] for a write, with this node's current state.
+pub(crate) fn check_gate_again(
+    context: &RequestContext<'_>,
+    parts: &Parts,
+) -> Result<(), ServiceError> {
+    let Some(identified) = parts.extensions.get::<Identified>() else { return Ok(()) };
+    let has_credentials = parts.headers.contains_key(header::AUTHORIZATION);
+    check_gate(context, parts, identified, has_credentials)
 }
 
 /// Returns whether a credential issued for `purpose` covers this request.

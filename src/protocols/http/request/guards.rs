@@ -140,7 +140,7 @@ pub(super) async fn attach(
 ///
 /// A node that is still joining has none of the cluster's features yet. Its writes wait until it
 /// has caught up, and would then be applied without their guards.
-pub(crate) async fn wait_until_support_is_known(node: &Node) -> Result<(), Error> {
+async fn wait_until_support_is_known(node: &Node) -> Result<(), Error> {
     if node.cluster_id().is_some() && !node.local().has(Feature::Guards) {
         Box::pin(node.read(Consistency::Sequential, Zxid(0))).await?;
     }

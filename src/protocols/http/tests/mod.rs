@@ -21,6 +21,7 @@ mod health;
 mod hostile;
 mod incidents;
 mod increments;
+mod joining;
 mod keys;
 mod large_services;
 mod layouts;
