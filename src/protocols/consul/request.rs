@@ -21,6 +21,8 @@ use crate::http_server::{accepts_gzip, authorization, check_client, parameters};
 use crate::services::Caller;
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+/// The routes that only report this node's status, which a joining node can do too.
+const STATUS_PATHS: [&str; 3] = ["/v1/agent/self", "/v1/status/leader", "/v1/status/peers"];
 
 /// An authenticated request, with its parsed parameters.
 pub(super) struct ConsulRequest {
@@ -99,11 +101,18 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             (None, None) => authorization(&parts.headers)?,
         };
         let peer = parts.extensions.get();
-        let caller = if credentials.is_none()
-            && is_health_probe(&parts.uri)
+        let reports_status = STATUS_PATHS.contains(&parts.uri.path());
+        let is_probe = credentials.is_none() && is_health_probe(&parts.uri);
+        if is_probe && !reports_status {
+            // Only the cluster's state tells whether the probe has any permissions.
+            Caller::wait_for_access_rules(&server.node, None).await?;
+        }
+        let caller = if is_probe
             && let Some(caller) = Caller::without_permissions(&server.node, peer).await
         {
             caller
+        } else if reports_status {
+            Caller::authenticate_for_status(&server.node, peer, credentials).await?
         } else {
             Caller::authenticate(&server.node, peer, credentials).await?
         };

@@ -66,6 +66,9 @@ pub(super) enum AuthPolicy {
     /// Callers must authenticate if the cluster requires it.
     Authenticated,
 
+    /// Like `Authenticated`, but a node that is still joining its cluster responds too.
+    NodeStatus,
+
     /// Anyone may call the method.
     Public,
 }
@@ -103,10 +106,14 @@ impl EtcdClient {
             let _permit = permit.ok_or(EtcdError::NotApplied)?;
 
             let authority = match policy {
-                AuthPolicy::Authenticated => {
-                    let authenticate =
-                        Caller::authenticate(&server.0.node, peer.as_ref(), credentials.clone());
-                    let caller = authenticate.await.map_err(|err| match credentials {
+                AuthPolicy::Authenticated | AuthPolicy::NodeStatus => {
+                    let (node, sent) = (&server.0.node, credentials.clone());
+                    let caller = if policy == AuthPolicy::NodeStatus {
+                        Caller::authenticate_for_status(node, peer.as_ref(), sent).await
+                    } else {
+                        Caller::authenticate(node, peer.as_ref(), sent).await
+                    };
+                    let caller = caller.map_err(|err| match credentials {
                         // etcd has a separate error for a client that sent no credentials at all.
                         None if err.has_code(types::Code::AuthFailed) => {
                             EtcdError::UserEmpty.into()

@@ -74,7 +74,7 @@ pub(super) fn add(methods: MethodRouter) -> MethodRouter {
             member_list,
         )
         .unary(
-            policy,
+            AuthPolicy::NodeStatus,
             "/etcdserverpb.Maintenance/Status",
             &["/v3/maintenance/status"],
             maintenance_status,

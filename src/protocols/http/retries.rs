@@ -17,15 +17,14 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
-use roost_cluster::node::{Consistency, Node};
+use roost_cluster::node::Node;
 use roost_core::tree::Guard;
 use roost_core::types::{Error, Feature, Op, SessionId, Zxid};
 
-use super::request::authenticate::check_gate_again;
 use super::request::context::RequestContext;
 use super::request::extract::{Fingerprint, with_fingerprint};
 use super::request::layer::Next;
-use super::{Caller, HttpResult, ServiceError, answer};
+use super::{Caller, HttpResult, HttpServer, ServiceError, answer};
 use crate::services::auth::Identified;
 use crate::services::stored_response::StoredResponse;
 
@@ -79,32 +78,21 @@ pub(super) async fn respond_once(
     if !route.stores_responses || context.method.is_safe() || !context.has_idempotency_key {
         return next.run(request).await;
     }
-    Box::pin(respond_to_keyed(context, request, next)).await.into_response()
+    Box::pin(respond_to_keyed(&route.server, request, next)).await.into_response()
 }
 
-async fn respond_to_keyed(
-    context: &RequestContext<'_>,
-    mut request: Request,
-    next: &Next,
-) -> HttpResult {
-    let server = &context.route.server;
+async fn respond_to_keyed(server: &HttpServer, mut request: Request, next: &Next) -> HttpResult {
     let node = server.node();
 
     // A request that may wait, such as a drain, has no fingerprint yet.
     if request.extensions().get::<Fingerprint>().is_none() {
         request = with_fingerprint(request, server).await?;
     }
-
-    let (mut parts, body) = request.into_parts();
-    wait_until_joined(node, parts.extensions.get()).await?;
     if !node.local().has(Feature::Guards) {
-        return Ok(next.run(Request::from_parts(parts, body)).await);
+        return Ok(next.run(request).await);
     }
 
-    // No handler checks who gets a stored response, and the first check may have used the empty
-    // state of a joining node.
-    check_gate_again(context, &parts)?;
-
+    let (mut parts, body) = request.into_parts();
     let mut caller = Caller::from_request_parts(&mut parts, server).await?;
     let id = caller.request_id().expect("the request has a key");
     if let Some(original) = replay(node, id) {
@@ -123,28 +111,6 @@ async fn respond_to_keyed(
         None if must_store(&response) => store_or_replay(node, caller, id, response).await,
         None => Ok(response),
     }
-}
-
-/// Waits until a node that is joining a cluster has its state, which includes the stored responses.
-/// Fails at once if the client is better off at another node.
-async fn wait_until_joined(
-    node: &Node,
-    identified: Option<&Identified>,
-) -> Result<(), ServiceError> {
-    if node.cluster_id().is_none() || node.read_stale().is_ok() {
-        return Ok(());
-    }
-
-    // Such a node cannot verify a password, and waiting would not change that result.
-    if let Some(Identified(Err(error))) = identified {
-        return Err(error.clone());
-    }
-    if node.cluster().is_isolated() {
-        return Err(Error::NoLeader.into());
-    }
-
-    node.read(Consistency::Sequential, Zxid(0)).await?;
-    Ok(())
 }
 
 /// Other errors are not stored, so that a client can correct its request or its credentials.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderName, Method, header};
+use axum::http::{HeaderName, Method};
 use tokio::time::timeout;
 
 use roost_cluster::node::{Node, Purpose};
@@ -17,13 +17,16 @@ use super::route::Gate;
 use crate::http::ServiceError;
 use crate::http_server::{authorization, check_unblocked};
 use crate::services::auth::{
-    Identified, authentication_required_error, check_authenticated, identify,
+    Identified, authentication_required_error, check_authenticated, identify, is_joining,
+    wait_until_joined,
 };
 
 /// The header that carries a credential from a node's data directory. It may be repeated.
 const OWNER: HeaderName = HeaderName::from_static("roost-owner");
 /// The routes for downloading, recording and restoring backups.
 const BACKUP_PATHS: [&str; 2] = ["/v1/cluster/backup", "/v1/cluster/restore"];
+/// The routes that create a cluster. They are meant for nodes without a state.
+const CREATION_PATHS: [&str; 3] = ["/v1/cluster/ids", "/v1/cluster/init", "/v1/cluster/restore"];
 /// The route that nodes and CLI commands use to identify the node at an address, before they
 /// authenticate.
 const CLUSTER_PATH: &str = "/v1/cluster";
@@ -46,6 +49,11 @@ pub(super) async fn authenticate(
     let credentials = authorization(&parts.headers);
     let sent = credentials.as_ref().ok().cloned().flatten();
     let mut identified = identify_client(context, parts, credentials).await?;
+    if needs_state(context, parts) && is_joining(context.node()) {
+        // Such a node cannot verify a password, and waiting would not change that result.
+        identified.authority()?;
+        wait_until_joined(context.node()).await?;
+    }
     check_gate(context, parts, &identified, sent.is_some())?;
 
     // A heartbeat needs no credentials, and is by far the most frequent request.
@@ -62,6 +70,16 @@ pub(super) async fn authenticate(
 
     parts.extensions.insert(identified);
     Ok(login)
+}
+
+/// Returns whether a joining node has to get its cluster's state before it admits the request. That
+/// state decides who may write, and whether a retry is recognized.
+///
+/// A read is [checked again](super::login_expiry) before it gets its response.
+fn needs_state(context: &RequestContext<'_>, parts: &Parts) -> bool {
+    let path = parts.uri.path();
+    let is_write = !parts.method.is_safe() && path.starts_with("/v1/");
+    is_write && !context.keeps_session && !CREATION_PATHS.contains(&path)
 }
 
 /// Verifies the client's `credentials`. Fails if they are not meant for this request. Wrong ones
@@ -129,16 +147,6 @@ fn check_gate(
         _ => None,
     };
     check_authenticated(node, parts.extensions.get(), identified, required_right)
-}
-
-/// Repeats the checks of [`authenticate`] for a write, with this node's current state.
-pub(crate) fn check_gate_again(
-    context: &RequestContext<'_>,
-    parts: &Parts,
-) -> Result<(), ServiceError> {
-    let Some(identified) = parts.extensions.get::<Identified>() else { return Ok(()) };
-    let has_credentials = parts.headers.contains_key(header::AUTHORIZATION);
-    check_gate(context, parts, identified, has_credentials)
 }
 
 /// Returns whether a credential issued for `purpose` covers this request.

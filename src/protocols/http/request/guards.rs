@@ -96,11 +96,9 @@ pub(super) async fn attach(
         return Ok(());
     }
 
-    // These futures are boxed, because every request would have to carry them.
+    // Both futures are boxed, because every request would have to carry them.
     if !fences.is_empty() {
         Box::pin(node.cluster().require(Feature::Guards)).await?;
-    } else if accepts_fences(parts.uri.path()) {
-        wait_until_support_is_known(node).await?;
     }
     let mut tree = node.local();
     if fences.iter().any(|fence| fence.holder(&tree).is_none()) {
@@ -132,17 +130,6 @@ pub(super) async fn attach(
             None => return Err(Error::Refused(Guard::LOCK_LOST_MESSAGE.to_owned()).into()),
         };
         caller.authority.push(Guard::Fence { znode, czxid: fence.token }.entry());
-    }
-    Ok(())
-}
-
-/// Waits until this node's state shows whether its cluster, if it has one, supports guards.
-///
-/// A node that is still joining has none of the cluster's features yet. Its writes wait until it
-/// has caught up, and would then be applied without their guards.
-async fn wait_until_support_is_known(node: &Node) -> Result<(), Error> {
-    if node.cluster_id().is_some() && !node.local().has(Feature::Guards) {
-        Box::pin(node.read(Consistency::Sequential, Zxid(0))).await?;
     }
     Ok(())
 }

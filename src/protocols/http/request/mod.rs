@@ -1,7 +1,7 @@
 //! What happens to every request before its handler runs: limits, authentication, the checks of
 //! its origin, and the parsing of its parameters and body. Start with `front`.
 
-pub(crate) mod authenticate;
+mod authenticate;
 pub(crate) mod caching;
 pub(crate) mod context;
 pub(crate) mod create_only;

@@ -1,4 +1,4 @@
-//! Tests of writes with an idempotency key that reach a node while it joins a secured cluster.
+//! Tests of requests that reach a node while it joins a secured cluster.
 
 use std::time::Duration;
 
@@ -7,11 +7,12 @@ use serde_json::json;
 
 use roost_cluster::node::Node;
 use roost_cluster::peer::MemoryLinks;
-use roost_core::types::{Member, NodeId};
+use roost_core::types::{Code, Member, NodeId};
 use roost_net::testing::PollDeadline;
 
 use super::TestApi;
 use crate::http_server::testing::TestResponse;
+use crate::services::Caller;
 
 const SUPERUSER: (&str, &str) = ("authorization", "Basic c3VwZXI6dGVzdA==");
 const ANN: (&str, &str) = ("authorization", "Basic YW5uOnNlY3JldA==");
@@ -61,9 +62,9 @@ impl StalledJoin {
         self.links.set_delay("2:1", "1:1", delay);
     }
 
-    /// Sends a copy of the stored request to the joining node, and then lets that node catch up.
-    async fn send_copy(&self, headers: &[(&str, &str)]) -> TestResponse {
-        let mut request = set_policy(&self.joining, headers).boxed_local();
+    /// Starts `request`, and then lets the joining node catch up.
+    async fn finish_during<T>(&self, request: impl Future<Output = T>) -> T {
+        let mut request = Box::pin(request);
         assert!((&mut request).now_or_never().is_none(), "the request waits for the state");
 
         self.set_delay(Duration::ZERO);
@@ -85,7 +86,7 @@ async fn a_retry_at_a_joining_node_gets_the_stored_response() {
     let join = StalledJoin::start().await;
     let original = set_policy(&join.leader, &[SUPERUSER, KEY]).await;
 
-    let copy = join.send_copy(&[SUPERUSER, KEY]).await;
+    let copy = join.finish_during(set_policy(&join.joining, &[SUPERUSER, KEY])).await;
     assert_eq!((copy.status, copy.json()), (200, original.json()));
 }
 
@@ -93,8 +94,44 @@ async fn a_retry_at_a_joining_node_gets_the_stored_response() {
 async fn a_joining_node_gives_no_stored_response_to_an_anonymous_client() {
     let join = StalledJoin::start().await;
 
-    let copy = join.send_copy(&[KEY]).await;
+    let copy = join.finish_during(set_policy(&join.joining, &[KEY])).await;
     assert_eq!(copy.error(), (401, "auth_failed".to_owned()));
+}
+
+#[tokio::test]
+async fn an_anonymous_client_cannot_write_through_a_joining_node() {
+    for (uri, body) in [
+        ("/v1/access/blocks", json!({"client": "192.0.2.7"})),
+        ("/v1/cluster/remove", json!({"node": 2})),
+        ("/v1/cluster/transfer", json!({"node": 1})),
+        ("/v1/sessions", json!({"timeout_ms": 5000})),
+    ] {
+        let join = StalledJoin::start().await;
+        let response = join.finish_during(join.joining.post(uri, body.to_string())).await;
+        assert_eq!(response.error(), (401, "auth_failed".to_owned()), "{uri}");
+    }
+}
+
+#[tokio::test]
+async fn a_joining_node_admits_no_anonymous_client_of_another_protocol() {
+    let join = StalledJoin::start().await;
+    let node = &join.joining.node;
+
+    let lenient = Caller::authenticate(node, None, None);
+    let strict = Caller::authenticate_strictly(node, None, None);
+    let callers = join.finish_during(futures::future::join(lenient, strict)).await;
+    for caller in [callers.0, callers.1] {
+        assert!(caller.unwrap_err().has_code(Code::AuthFailed));
+    }
+}
+
+#[tokio::test]
+async fn a_joining_node_reports_its_status_at_once() {
+    let join = StalledJoin::start().await;
+
+    let caller = Caller::authenticate_for_status(&join.joining.node, None, None).now_or_never();
+    assert!(caller.expect("it does not wait").is_ok());
+    assert_eq!(join.joining.get("/v1/cluster").await.status, 200);
 }
 
 #[tokio::test]

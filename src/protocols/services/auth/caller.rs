@@ -16,7 +16,7 @@ use roost_core::tree::{Guard, Tree};
 use roost_core::types::{AclId, Code, Op, Password, SessionId, Txn, Zxid};
 use roost_core::watch::turn_of;
 
-use super::{Login, blocked_error, check_authenticated, identify};
+use super::{Login, blocked_error, check_authenticated, identify, wait_until_joined};
 use crate::services::ServiceError;
 use crate::services::discovery::{Selection, view};
 use crate::services::stored_response::StoredResponse;
@@ -77,18 +77,51 @@ impl Caller {
         peer: Option<&Peer>,
         credentials: Option<Credentials>,
     ) -> Result<Caller, ServiceError> {
+        Caller::wait_for_access_rules(node, credentials.as_ref()).await?;
+        Caller::authenticate_for_status(node, peer, credentials).await
+    }
+
+    /// Like `authenticate`, but does not wait while this node joins its cluster, and may admit
+    /// anyone meanwhile. This is only for requests that report the node's own status right away.
+    pub(crate) async fn authenticate_for_status(
+        node: &Node,
+        peer: Option<&Peer>,
+        credentials: Option<Credentials>,
+    ) -> Result<Caller, ServiceError> {
         let is_open = !node.local().access().are_logins_required();
         let credentials = credentials.filter(|credentials| match credentials {
             Credentials::Token(token) => !is_open || node.access().user_of_token(token).is_some(),
             Credentials::Password(_) => true,
         });
 
-        Caller::authenticate_strictly(node, peer, credentials).await
+        Caller::admit(node, peer, credentials).await
     }
 
     /// Like `authenticate`, but always rejects an unknown token. This is for protocols whose
     /// clients have no tokens from another registry.
     pub(crate) async fn authenticate_strictly(
+        node: &Node,
+        peer: Option<&Peer>,
+        credentials: Option<Credentials>,
+    ) -> Result<Caller, ServiceError> {
+        Caller::wait_for_access_rules(node, credentials.as_ref()).await?;
+        Caller::admit(node, peer, credentials).await
+    }
+
+    /// Waits until this node knows whom its cluster admits. A password does not wait, because a
+    /// joining node sends its client to another node at once.
+    pub(crate) async fn wait_for_access_rules(
+        node: &Node,
+        credentials: Option<&Credentials>,
+    ) -> Result<(), ServiceError> {
+        if !matches!(credentials, Some(Credentials::Password(_))) {
+            wait_until_joined(node).await?;
+        }
+        Ok(())
+    }
+
+    /// Verifies `credentials`, and checks that this node's current state admits their client.
+    async fn admit(
         node: &Node,
         peer: Option<&Peer>,
         credentials: Option<Credentials>,

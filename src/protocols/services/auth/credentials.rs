@@ -161,6 +161,31 @@ pub(crate) fn authentication_required_error() -> ServiceError {
     )
 }
 
+/// Returns whether this node belongs to a cluster, but does not have that cluster's state yet.
+pub(crate) fn is_joining(node: &Node) -> bool {
+    node.cluster_id().is_some() && node.cluster().known_mode().is_none()
+}
+
+/// Waits until this node is no longer [joining](is_joining). Its empty or outdated state could
+/// otherwise admit anyone, to a request that then runs on the real state.
+///
+/// Fails with `NoLeader` as soon as the node is isolated, so that the client tries another one.
+pub(crate) async fn wait_until_joined(node: &Node) -> Result<(), Error> {
+    if !is_joining(node) {
+        return Ok(());
+    }
+
+    // Box the future, because every request would have to carry it.
+    Box::pin(async {
+        tokio::select! {
+            biased;
+            view = node.read(Consistency::Sequential, Zxid(0)) => view.map(drop),
+            () = node.cluster().wait_until_isolated() => Err(Error::NoLeader),
+        }
+    })
+    .await
+}
+
 /// If authentication is required, checks that the client has authenticated or that anonymous
 /// clients have some access.
 ///
