@@ -8,21 +8,29 @@ use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, StatusCode, Uri, header};
 
+use roost_cluster::node::{Consistency, Node};
 use roost_core::identity::Credentials;
 use roost_core::sites::{DatacenterError, SiteScope};
 use roost_core::tree::Tree;
-use roost_core::types::{bare_host, hash};
+use roost_core::types::{Zxid, bare_host, hash};
 
 use super::ConsulServer;
 use super::model::CatalogEntry;
 use super::query_options::{QueryOptions, is_discovery_path};
 use super::response::ConsulError;
 use crate::http_server::{accepts_gzip, authorization, check_client, parameters};
-use crate::services::Caller;
+use crate::services::{Caller, ServiceError};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// The routes that only report this node's status, which a joining node can do too.
-const STATUS_PATHS: [&str; 3] = ["/v1/agent/self", "/v1/status/leader", "/v1/status/peers"];
+const STATUS_PATHS: [&str; 6] = [
+    "/v1/agent/members",
+    "/v1/agent/self",
+    "/v1/agent/version",
+    "/v1/catalog/datacenters",
+    "/v1/status/leader",
+    "/v1/status/peers",
+];
 
 /// An authenticated request, with its parsed parameters.
 pub(super) struct ConsulRequest {
@@ -101,6 +109,10 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             (None, None) => authorization(&parts.headers)?,
         };
         let peer = parts.extensions.get();
+        if !parts.method.is_safe() {
+            wait_for_state(&server.node, credentials.as_ref()).await?;
+        }
+
         let reports_status = STATUS_PATHS.contains(&parts.uri.path());
         let is_probe = credentials.is_none() && is_health_probe(&parts.uri);
         if is_probe && !reports_status {
@@ -148,6 +160,20 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             query_hash,
         })
     }
+}
+
+/// Holds a write until this node has its cluster's state, even if the node is isolated meanwhile.
+/// A Consul client knows only one agent, and does not retry.
+async fn wait_for_state(
+    node: &Node,
+    credentials: Option<&Credentials>,
+) -> Result<(), ServiceError> {
+    let has_password = matches!(credentials, Some(Credentials::Password(_)));
+    if node.cluster_id().is_some() && node.cluster().known_mode().is_none() && !has_password {
+        // Box the future, because every request would have to carry it.
+        Box::pin(node.read(Consistency::Sequential, Zxid(0))).await?;
+    }
+    Ok(())
 }
 
 /// Returns whether Spring Cloud Consul's health indicator sends this request. It never sends a

@@ -68,7 +68,7 @@ pub(super) fn add(methods: MethodRouter) -> MethodRouter {
     let policy = AuthPolicy::Authenticated;
     methods
         .unary(
-            policy,
+            AuthPolicy::NodeStatus,
             "/etcdserverpb.Cluster/MemberList",
             &["/v3/cluster/member/list"],
             member_list,
@@ -79,7 +79,12 @@ pub(super) fn add(methods: MethodRouter) -> MethodRouter {
             &["/v3/maintenance/status"],
             maintenance_status,
         )
-        .unary(policy, "/etcdserverpb.Maintenance/Alarm", &["/v3/maintenance/alarm"], alarm)
+        .unary(
+            AuthPolicy::NodeStatus,
+            "/etcdserverpb.Maintenance/Alarm",
+            &["/v3/maintenance/alarm"],
+            alarm,
+        )
         .unary(
             policy,
             "/etcdserverpb.Maintenance/Defragment",
@@ -161,6 +166,8 @@ async fn member_list(
     if request.linearizable {
         let result = client.node().read(Consistency::Linearizable, Zxid(0)).await;
         result.map_err(node_error_status)?;
+        // This node may have admitted the client while it was still joining its cluster.
+        client.check_reauthentication()?;
     }
 
     let scheme = if client.uses_tls { "https" } else { "http" };

@@ -29,6 +29,9 @@ async fn authenticate(
 ) -> Result<AuthenticateResponse, Status> {
     let AuthenticateRequest { name, password } = request;
     let node = client.node();
+
+    // The empty state of a joining node never requires logins.
+    Caller::wait_for_access_rules(node, None).await.map_err(login_error_status)?;
     if !node.local().access().are_logins_required() {
         // On this error, clients continue without a token.
         return Err(EtcdError::AuthNotEnabled.into());

@@ -30,6 +30,9 @@ use crate::http_server::{
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{self, Caller, ServiceError};
 
+/// The route that reports whether this node is ready.
+const STATUS_PATH: &str = "ns/operator/metrics";
+
 const UNKNOWN_URL: (StatusCode, &str) = (StatusCode::NOT_FOUND, "unknown URL");
 pub(super) const UNSUPPORTED_REQUEST: (StatusCode, &str) = (
     StatusCode::NOT_IMPLEMENTED,
@@ -273,14 +276,18 @@ async fn serve_request(
     let supplied = parse_credentials(|name| string_param(fields, name).into_owned());
     let credentials =
         supplied.map_or_else(|| authorization(&parts.headers), |supplied| Ok(Some(supplied)))?;
-    let caller = Caller::authenticate(server.node(), peer, credentials).await?;
+    let caller = if path == STATUS_PATH {
+        Caller::authenticate_for_status(server.node(), peer, credentials).await?
+    } else {
+        Caller::authenticate(server.node(), peer, credentials).await?
+    };
     NacosRequest { server, version, path, parts: &parts, fields, caller }.dispatch().await
 }
 
 impl NacosRequest<'_> {
     async fn dispatch(self) -> Result<Response, ServiceError> {
         match (self.parts.method.as_str(), self.path) {
-            ("GET", "ns/operator/metrics") => {
+            ("GET", STATUS_PATH) => {
                 let status = if self.server.check_readiness().is_ok() { "UP" } else { "DOWN" };
                 Ok(json_response(self.version, &json!({ "status": status }).to_string()))
             }

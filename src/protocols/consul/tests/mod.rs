@@ -36,6 +36,7 @@ use roost_net::testing::PollDeadline;
 use super::{ConsulServer, DATACENTER, router};
 use crate::http_server::testing::audited::check_audit_log;
 use crate::http_server::testing::cost::check_cost_of_api;
+use crate::http_server::testing::joining::Join;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{TestResponse, send};
 use crate::services::discovery::{Selection, ServiceView};
@@ -816,4 +817,28 @@ fn no_operation_costs_more_in_a_larger_state() {
 #[tokio::test]
 async fn every_operation_that_changes_something_is_audited() {
     check_audit_log("consul", |node| TestBed::from_node(node.clone()).router).await;
+}
+
+#[tokio::test]
+async fn an_isolated_joining_node_only_reports_its_status() {
+    let join = Join::prepare().await;
+    join.stall().await;
+    join.joining.cluster().wait_until_isolated().await;
+    let bed = TestBed::from_node(join.joining.clone());
+
+    for uri in ["/v1/agent/self", "/v1/agent/version", "/v1/status/leader", "/v1/status/peers"] {
+        assert_eq!(bed.get(uri).await.status, 200, "{uri}");
+    }
+    assert_eq!(bed.get("/v1/agent/services").await.status, 503);
+}
+
+#[tokio::test]
+async fn a_write_waits_at_a_joining_node_that_is_isolated() {
+    let join = Join::prepare().await;
+    join.stall().await;
+    join.joining.cluster().wait_until_isolated().await;
+    let bed = TestBed::from_node(join.joining.clone());
+
+    let mut write = Box::pin(bed.send(HOST, "PUT /v1/kv/a", "1"));
+    assert!((&mut write).now_or_never().is_none(), "the write waits for the state");
 }

@@ -1,17 +1,13 @@
 //! Tests of requests that reach a node while it joins a secured cluster.
 
-use std::time::Duration;
-
 use futures::FutureExt;
 use serde_json::json;
 
-use roost_cluster::node::Node;
-use roost_cluster::peer::MemoryLinks;
-use roost_core::types::{Code, Member, NodeId};
-use roost_net::testing::PollDeadline;
+use roost_core::types::Code;
 
 use super::TestApi;
 use crate::http_server::testing::TestResponse;
+use crate::http_server::testing::joining::Join;
 use crate::services::Caller;
 
 const SUPERUSER: (&str, &str) = ("authorization", "Basic c3VwZXI6dGVzdA==");
@@ -22,16 +18,15 @@ const KEY: (&str, &str) = ("idempotency-key", "first");
 struct StalledJoin {
     leader: TestApi,
     joining: TestApi,
-    links: MemoryLinks,
+    nodes: Join,
 }
 
 impl StalledJoin {
     /// The cluster has already stored its response to [`set_policy`].
     async fn start() -> StalledJoin {
-        let links = MemoryLinks::default();
-        let leader = TestApi::with_node(Node::lone_at(&links, 1).await);
-        let joining = TestApi::with_node(Node::lone_at(&links, 2).await);
-        leader.node.cluster().init(vec![member(1)]).await.unwrap();
+        let nodes = Join::prepare().await;
+        let leader = TestApi::with_node(nodes.leader.clone());
+        let joining = TestApi::with_node(nodes.joining.clone());
 
         let grant = json!({"may": "administer", "pattern": "/**", "to": ["user:ann"]});
         for (request, body) in [
@@ -44,22 +39,8 @@ impl StalledJoin {
         }
         assert_eq!(set_policy(&leader, &[SUPERUSER, KEY]).await.status, 200);
 
-        let node = leader.node.clone();
-        tokio::spawn(async move { node.cluster().add_learner(member(2)).await });
-        let deadline = PollDeadline::start();
-        while joining.node.cluster_id().is_none() {
-            deadline.check();
-            tokio::task::yield_now().await;
-        }
-
-        let join = StalledJoin { leader, joining, links };
-        join.set_delay(Duration::from_secs(3_600));
-        join
-    }
-
-    fn set_delay(&self, delay: Duration) {
-        self.links.set_delay("1:1", "2:1", delay);
-        self.links.set_delay("2:1", "1:1", delay);
+        nodes.stall().await;
+        StalledJoin { leader, joining, nodes }
     }
 
     /// Starts `request`, and then lets the joining node catch up.
@@ -67,13 +48,9 @@ impl StalledJoin {
         let mut request = Box::pin(request);
         assert!((&mut request).now_or_never().is_none(), "the request waits for the state");
 
-        self.set_delay(Duration::ZERO);
+        self.nodes.resume();
         request.await
     }
-}
-
-fn member(node: NodeId) -> Member {
-    Member { node, peer_addr: format!("{node}:1"), http_addr: format!("{node}:2"), zk_addr: None }
 }
 
 async fn set_policy(api: &TestApi, headers: &[(&str, &str)]) -> TestResponse {

@@ -2,6 +2,7 @@
 
 pub(crate) mod audited;
 pub(crate) mod cost;
+pub(crate) mod joining;
 pub(crate) mod permissions;
 
 use std::convert::Infallible;
