@@ -19,11 +19,13 @@ use super::model::CatalogEntry;
 use super::query_options::{QueryOptions, is_discovery_path};
 use super::response::ConsulError;
 use crate::http_server::{accepts_gzip, authorization, check_client, parameters};
+use crate::services::auth::is_joining;
 use crate::services::{Caller, ServiceError};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// The routes that only report this node's status, which a joining node can do too.
-const STATUS_PATHS: [&str; 6] = [
+const STATUS_PATHS: [&str; 7] = [
+    "/v1/agent/host",
     "/v1/agent/members",
     "/v1/agent/self",
     "/v1/agent/version",
@@ -169,7 +171,7 @@ async fn wait_for_state(
     credentials: Option<&Credentials>,
 ) -> Result<(), ServiceError> {
     let has_password = matches!(credentials, Some(Credentials::Password(_)));
-    if node.cluster_id().is_some() && node.cluster().known_mode().is_none() && !has_password {
+    if is_joining(node) && !has_password {
         // Box the future, because every request would have to carry it.
         Box::pin(node.read(Consistency::Sequential, Zxid(0))).await?;
     }

@@ -54,6 +54,8 @@ pub(super) struct EtcdClient {
     requires_leader: bool,
     /// Whether the call began before the cluster required authentication.
     predates_auth: bool,
+    /// Whether the call needs a login, but began before this node had a cluster to check it with.
+    predates_cluster: bool,
     /// Tracks the leases that the connection keeps alive.
     pub(super) presence: Presence,
     _token_use: Option<TokenUse>,
@@ -66,11 +68,35 @@ pub(super) enum AuthPolicy {
     /// Callers must authenticate if the cluster requires it.
     Authenticated,
 
-    /// Like `Authenticated`, but a node that is still joining its cluster responds too.
+    /// Like `Authenticated`, but a node that does not have a cluster's state yet responds too.
     NodeStatus,
 
     /// Anyone may call the method.
     Public,
+}
+
+impl AuthPolicy {
+    /// Authenticates a caller as far as this policy requires, and returns its identities.
+    async fn admit(
+        self,
+        node: &Node,
+        peer: Option<&Peer>,
+        credentials: &Option<Credentials>,
+    ) -> Result<Vec<AclId>, Status> {
+        let sent = credentials.clone();
+        let caller = match self {
+            AuthPolicy::Authenticated => Caller::authenticate(node, peer, sent).await,
+            AuthPolicy::NodeStatus => Caller::authenticate_for_status(node, peer, sent).await,
+            AuthPolicy::Public => return Ok(peer.into_iter().flat_map(Peer::identities).collect()),
+        };
+
+        let caller = caller.map_err(|err| match credentials {
+            // etcd has a separate error for a client that sent no credentials at all.
+            None if err.has_code(types::Code::AuthFailed) => EtcdError::UserEmpty.into(),
+            _ => service_error_status(err),
+        })?;
+        Ok(caller.authority)
+    }
 }
 
 impl EtcdClient {
@@ -102,29 +128,12 @@ impl EtcdClient {
             }
 
             let predates_auth = !server.0.node.local().access().are_logins_required();
+            let predates_cluster =
+                policy == AuthPolicy::Authenticated && server.0.node.cluster_id().is_none();
             let permit = server.0.calls.take(Peer::client_network(peer.as_ref()), 1);
             let _permit = permit.ok_or(EtcdError::NotApplied)?;
 
-            let authority = match policy {
-                AuthPolicy::Authenticated | AuthPolicy::NodeStatus => {
-                    let (node, sent) = (&server.0.node, credentials.clone());
-                    let caller = if policy == AuthPolicy::NodeStatus {
-                        Caller::authenticate_for_status(node, peer.as_ref(), sent).await
-                    } else {
-                        Caller::authenticate(node, peer.as_ref(), sent).await
-                    };
-                    let caller = caller.map_err(|err| match credentials {
-                        // etcd has a separate error for a client that sent no credentials at all.
-                        None if err.has_code(types::Code::AuthFailed) => {
-                            EtcdError::UserEmpty.into()
-                        }
-                        _ => service_error_status(err),
-                    });
-                    caller?.authority
-                }
-                AuthPolicy::Public => peer.iter().flat_map(Peer::identities).collect(),
-            };
-
+            let authority = policy.admit(&server.0.node, peer.as_ref(), &credentials).await?;
             let _token_use = match &credentials {
                 Some(Credentials::Token(token)) => {
                     server.0.tokens.record_use(&server.0.node, client_address(&authority), token)
@@ -144,6 +153,7 @@ impl EtcdClient {
                 is_go,
                 requires_leader,
                 predates_auth,
+                predates_cluster,
                 _permit,
             })
         }
@@ -165,6 +175,21 @@ impl EtcdClient {
             return Err(EtcdError::Stopped.into());
         }
         Ok(())
+    }
+
+    /// Checks that the node's cluster admits this client, if the call began at an empty node. Such
+    /// a node admits anyone, and a request can arrive long after the start of its call.
+    pub(super) async fn check_admission(&self) -> Result<(), Status> {
+        if !self.predates_cluster {
+            return Ok(());
+        }
+        if self.node().cluster_id().is_none() {
+            return Err(service_error_status(types::Error::NotInitialized.into()));
+        }
+
+        // Box the future, because every keep-alive would have to carry it.
+        let policy = AuthPolicy::Authenticated;
+        Box::pin(policy.admit(self.node(), self.peer.as_ref(), &self.credentials)).await.map(drop)
     }
 
     pub(super) fn caller(&self) -> Caller {
@@ -262,7 +287,10 @@ impl MethodRouter {
     {
         let call = move |client: EtcdClient, message: Bytes| -> ResponseFuture {
             Box::pin(async move {
-                let response = method(client, decode(message)?).await?;
+                let request = decode(message)?;
+                client.check_admission().await?;
+
+                let response = method(client, request).await?;
                 let length = response.encoded_len();
                 let encode = move || response.encode_to_vec();
                 Ok::<DeferredResponse, Status>((length, Box::new(encode)))
@@ -289,16 +317,25 @@ impl MethodRouter {
                 let timeout = grpc::call_timeout(request.headers());
                 let execute = async {
                     let client = EtcdClient::new(server.clone(), &request, policy).await?;
-                    if is_json {
+                    let unverified = (policy == AuthPolicy::NodeStatus && client.predates_auth)
+                        .then(|| (client.peer.clone(), client.credentials.clone()));
+
+                    let response = if is_json {
                         // Like etcd, ignore whatever follows the first message.
                         let message =
                             read_json(&server, request, request_fields).await?.swap_remove(0);
-                        return call(client, message).await;
-                    }
+                        call(client, message).await?
+                    } else {
+                        // A decompressed message is charged to the client while `messages` lives.
+                        let mut messages = Messages::from_request(request);
+                        call(client, messages.single().await?).await?
+                    };
 
-                    // A decompressed message is charged to the client while `messages` lives.
-                    let mut messages = Messages::from_request(request);
-                    call(client, messages.single().await?).await
+                    // The node may have joined a cluster that requires logins during the call.
+                    if let Some((peer, credentials)) = unverified {
+                        policy.admit(&server.0.node, peer.as_ref(), &credentials).await?;
+                    }
+                    Ok(response)
                 };
 
                 // A client that is cut off from this node cannot cancel its call.

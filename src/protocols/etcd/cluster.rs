@@ -86,7 +86,7 @@ pub(super) fn add(methods: MethodRouter) -> MethodRouter {
             alarm,
         )
         .unary(
-            policy,
+            AuthPolicy::NodeStatus,
             "/etcdserverpb.Maintenance/Defragment",
             &["/v3/maintenance/defragment"],
             no_op,
@@ -166,8 +166,6 @@ async fn member_list(
     if request.linearizable {
         let result = client.node().read(Consistency::Linearizable, Zxid(0)).await;
         result.map_err(node_error_status)?;
-        // This node may have admitted the client while it was still joining its cluster.
-        client.check_reauthentication()?;
     }
 
     let scheme = if client.uses_tls { "https" } else { "http" };

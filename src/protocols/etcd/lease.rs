@@ -223,6 +223,8 @@ async fn keep_alive(
     request: Result<LeaseRequest, Status>,
 ) -> Result<LeaseResponse, Status> {
     let id = request?.ID;
+    client.check_admission().await?;
+
     let node = client.node();
     let lease = SessionId::from_lease(id);
     node.access().record_client(lease, &client.authority);

@@ -165,7 +165,7 @@ pub(crate) async fn try_read_body(
     if result.is_err() {
         // The chunks received so far have been dropped.
         budget.release();
-        drain(body).await;
+        drain_body(body).await;
     }
     result.map_err(BodyError::Rejected)
 }
@@ -176,7 +176,7 @@ fn too_large(what: &'static str, limit: usize) -> ServiceError {
 
 /// Reads and discards a rejected body, unless it is far too long. Closing the connection while the
 /// client is still sending would keep it from reading the error.
-async fn drain(mut body: Body) {
+pub(crate) async fn drain_body(mut body: Body) {
     let mut bytes = 0;
     let receiving = async {
         while bytes + body.size_hint().lower() <= BODY_BYTES_DRAINED_MAX as u64

@@ -73,7 +73,8 @@ mod wake;
 pub(crate) use authorization::{authorization, check_client};
 pub(crate) use blocked::check_unblocked;
 pub(crate) use body::{
-    BODY_TIMED_OUT, BodyBudget, BodyError, read_body, reserve_json_memory, try_read_body,
+    BODY_TIMED_OUT, BodyBudget, BodyError, drain_body, read_body, reserve_json_memory,
+    try_read_body,
 };
 pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use handler::{ErasedHandler, erased};

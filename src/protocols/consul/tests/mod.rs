@@ -826,8 +826,8 @@ async fn an_isolated_joining_node_only_reports_its_status() {
     join.joining.cluster().wait_until_isolated().await;
     let bed = TestBed::from_node(join.joining.clone());
 
-    for uri in ["/v1/agent/self", "/v1/agent/version", "/v1/status/leader", "/v1/status/peers"] {
-        assert_eq!(bed.get(uri).await.status, 200, "{uri}");
+    for route in ["agent/host", "agent/self", "agent/version", "status/leader", "status/peers"] {
+        assert_eq!(bed.get(&format!("/v1/{route}")).await.status, 200, "{route}");
     }
     assert_eq!(bed.get("/v1/agent/services").await.status, 503);
 }

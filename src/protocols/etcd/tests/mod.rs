@@ -4,6 +4,7 @@ mod candidates;
 mod disconnects;
 mod endpoints;
 mod history;
+mod joining;
 mod past;
 mod resume;
 mod services;
@@ -30,7 +31,6 @@ use super::messages::{
 use super::{EtcdServer, router};
 use crate::http_server::testing::audited::check_audit_log;
 use crate::http_server::testing::cost::check_cost_of_api;
-use crate::http_server::testing::joining::Join;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{Call, TestResponse, send};
 use crate::services::{Caller, admin};
@@ -383,23 +383,6 @@ async fn member_list_has_addresses_that_the_client_can_reach() {
         assert_eq!(response["members"][0]["clientURLs"], json!([expected]));
         assert_eq!(response["members"][0]["name"], "roost-1");
     }
-}
-
-#[tokio::test]
-async fn an_isolated_joining_node_only_reports_its_status() {
-    let join = Join::prepare().await;
-    join.stall().await;
-    join.joining.cluster().wait_until_isolated().await;
-    let router = router_for(&join.joining);
-
-    for path in ["maintenance/status", "maintenance/alarm", "cluster/member/list"] {
-        post_ok(&router, path, json!({})).await;
-    }
-
-    // The client would continue without a token if it heard that authentication is not enabled.
-    let login = json!({"name": "ann", "password": "secret"});
-    assert_eq!(post(&router, "auth/authenticate", login).await.0, 503);
-    assert_eq!(post(&router, "lease/leases", json!({})).await.0, 503);
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use roost_cluster::node::{Node, Purpose};
 use roost_core::identity::{Credentials, Peer, read_only_superuser, superuser};
 use roost_core::sites::CREDENTIAL_PREFIX;
-use roost_core::types::{AclId, Code};
+use roost_core::types::{AclId, Code, Error};
 
 use super::context::RequestContext;
 use super::login_expiry::LoginExpiry;
@@ -49,12 +49,20 @@ pub(super) async fn authenticate(
     let credentials = authorization(&parts.headers);
     let sent = credentials.as_ref().ok().cloned().flatten();
     let mut identified = identify_client(context, parts, credentials).await?;
-    if needs_state(context, parts) && is_joining(context.node()) {
+
+    let needs_state = needs_state(context, parts);
+    let has_cluster = context.node().cluster_id().is_some();
+    if needs_state && is_joining(context.node()) {
         // Such a node cannot verify a password, and waiting would not change that result.
         identified.authority()?;
         wait_until_joined(context.node()).await?;
     }
     check_gate(context, parts, &identified, sent.is_some())?;
+    if needs_state && !has_cluster {
+        // Do not leave this to the handler. By the time the body has arrived, the node may have
+        // joined a cluster that would not have admitted the client.
+        return Err(Error::NotInitialized.into());
+    }
 
     // A heartbeat needs no credentials, and is by far the most frequent request.
     let mut login = None;
@@ -72,8 +80,8 @@ pub(super) async fn authenticate(
     Ok(login)
 }
 
-/// Returns whether a joining node has to get its cluster's state before it admits the request. That
-/// state decides who may write, and whether a retry is recognized.
+/// Returns whether a node must have a cluster's state before it admits the request. That state
+/// decides who may write, and whether a retry is recognized.
 ///
 /// A read is [checked again](super::login_expiry) before it gets its response.
 fn needs_state(context: &RequestContext<'_>, parts: &Parts) -> bool {

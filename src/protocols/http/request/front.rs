@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, ready};
 use tokio::time::Instant;
 
 use roost_cluster::fair_limit::Permit;
+use roost_core::types::Error;
 
 use super::authenticate::authenticate;
 use super::caching::{forbid_caching, restrict_reuse};
@@ -24,8 +25,9 @@ use crate::http::error::{self, PermissionDenied};
 use crate::http::watch::bookmarks::BookmarkWriter;
 use crate::http::watch::events;
 use crate::http::{HttpResult, HttpServer, ServiceError, console};
-use crate::http_server::BodyBudget;
+use crate::http_server::{BodyBudget, drain_body};
 use crate::services::auth::{Identified, authentication_required_error};
+use crate::services::error::ErrorCause;
 
 /// The retry delay in ms for a request that exceeds
 /// [`HTTP_REQUESTS_MAX`](roost_core::limits::HTTP_REQUESTS_MAX).
@@ -109,7 +111,16 @@ async fn serve(context: &RequestContext<'_>, request: Request, next: &Next) -> H
     let budget = BodyBudget::new(parts.extensions.get());
     parts.extensions.insert(budget.clone());
 
-    let login = authenticate(context, &mut parts).await?;
+    let login = match authenticate(context, &mut parts).await {
+        Ok(login) => login,
+        Err(err) => {
+            // This error sends the client to another node, so it has to get through.
+            if matches!(err.details().cause, ErrorCause::Failed(Error::NotInitialized)) {
+                Box::pin(drain_body(body)).await;
+            }
+            return Err(err);
+        }
+    };
     let should_challenge = should_challenge(context, parts.extensions.get());
 
     let mut request = Request::from_parts(parts, body);

@@ -14,7 +14,7 @@ use std::future::ready;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{Method, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 
@@ -99,7 +99,7 @@ impl LoginExpiry {
             node: context.node().clone(),
             authority: authority.to_vec(),
             login: Login::new(context.node(), authority, credentials),
-            gate: (context.method == Method::GET).then_some(context.route.gate),
+            gate: context.is_read().then_some(context.route.gate),
             _stream_guard: None,
         }
     }

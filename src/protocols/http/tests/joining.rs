@@ -8,6 +8,7 @@ use roost_core::types::Code;
 use super::TestApi;
 use crate::http_server::testing::TestResponse;
 use crate::http_server::testing::joining::Join;
+use crate::http_server::testing::permissions::require_logins;
 use crate::services::Caller;
 
 const SUPERUSER: (&str, &str) = ("authorization", "Basic c3VwZXI6dGVzdA==");
@@ -86,6 +87,29 @@ async fn an_anonymous_client_cannot_write_through_a_joining_node() {
         let join = StalledJoin::start().await;
         let response = join.finish_during(join.joining.post(uri, body.to_string())).await;
         assert_eq!(response.error(), (401, "auth_failed".to_owned()), "{uri}");
+    }
+}
+
+#[tokio::test]
+async fn a_write_cannot_begin_at_an_empty_node_and_end_in_a_cluster() {
+    let join = Join::prepare().await;
+    require_logins(&join.leader).await;
+    let empty = TestApi::with_node(join.joining.clone());
+
+    let body = join.body_after_join(json!({"required": false}).to_string());
+    let response = empty.send("PUT /v1/access/logins", &[], body).await;
+
+    assert!(join.joining.cluster_id().is_some(), "the node reads the body before it responds");
+    assert!(join.leader.local().access().are_logins_required());
+    assert_eq!(response.error(), (503, "not_initialized".to_owned()));
+}
+
+#[tokio::test]
+async fn an_anonymous_client_cannot_read_through_a_joining_node() {
+    for request in ["GET /v1/access", "HEAD /v1/access"] {
+        let join = StalledJoin::start().await;
+        let response = join.finish_during(join.joining.send(request, &[], "")).await;
+        assert_eq!(response.status, 401, "{request}");
     }
 }
 

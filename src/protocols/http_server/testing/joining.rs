@@ -1,10 +1,14 @@
 //! Holds a node in the middle of joining a cluster.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use roost_cluster::node::Node;
+use axum::body::Body;
+use futures::stream;
+
+use roost_cluster::node::{Consistency, Node};
 use roost_cluster::peer::MemoryLinks;
-use roost_core::types::{Member, NodeId};
+use roost_core::types::{Member, NodeId, Zxid};
 use roost_net::testing::PollDeadline;
 
 /// A cluster of one node, and a second node that can join it.
@@ -21,6 +25,7 @@ impl Join {
         let leader = Box::pin(Node::lone_at(&links, 1)).await;
         let joining = Box::pin(Node::lone_at(&links, 2)).await;
         leader.cluster().init(vec![member(1)]).await.unwrap();
+        leader.read(Consistency::Linearizable, Zxid(0)).await.unwrap();
         Join { leader, joining, links }
     }
 
@@ -40,6 +45,17 @@ impl Join {
     /// Lets the new node catch up.
     pub(crate) fn resume(&self) {
         self.set_delay(Duration::ZERO);
+    }
+
+    /// Returns a request body that only arrives once the second node has joined. The join begins
+    /// when that node starts to read the body.
+    pub(crate) fn body_after_join(&self, text: String) -> Body {
+        let (leader, joining) = (self.leader.clone(), self.joining.clone());
+        Body::from_stream(stream::once(async move {
+            leader.cluster().add_learner(member(2)).await.unwrap();
+            joining.read(Consistency::Linearizable, Zxid(0)).await.unwrap();
+            Ok::<_, Infallible>(text)
+        }))
     }
 
     fn set_delay(&self, delay: Duration) {

@@ -22,13 +22,19 @@ pub(crate) const STRANGER: &str = "stranger";
 pub(crate) struct User {
     pub(crate) name: &'static str,
     pub(crate) right: Option<Right>,
-    token: String,
+    pub(crate) token: String,
 }
 
-/// Starts a node that requires authentication, and returns it with its users: an anonymous one, one
-/// for each permission, and `STRANGER` last.
+/// Starts a node that requires authentication, and returns it with its [users](require_logins).
 pub(crate) async fn start_node_with_users() -> (Node, Vec<User>) {
     let node = Node::in_memory().await;
+    let users = require_logins(&node).await;
+    (node, users)
+}
+
+/// Makes the cluster of `node` require authentication, and returns its users: an anonymous one, one
+/// for each permission, and `STRANGER` last.
+pub(crate) async fn require_logins(node: &Node) -> Vec<User> {
     let mut users = vec![User { name: "nobody", right: None, token: String::new() }];
     let mut records = Vec::new();
 
@@ -51,10 +57,10 @@ pub(crate) async fn start_node_with_users() -> (Node, Vec<User>) {
     for (path, data) in records {
         let data = Some(Data::new(data.to_string().as_bytes()));
         let ops = node.local().create_ops(&testing::path(&path), data, CreateMode::Persistent);
-        submit(&node, write::combine_ops(ops)).await;
+        submit(node, write::combine_ops(ops)).await;
     }
 
-    (node, users)
+    users
 }
 
 /// Submits `op` as the superuser and panics if it fails.
