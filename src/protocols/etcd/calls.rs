@@ -3,6 +3,7 @@
 use std::any::TypeId;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
 use axum::body::Body;
@@ -54,8 +55,8 @@ pub(super) struct EtcdClient {
     requires_leader: bool,
     /// Whether the call began before the cluster required authentication.
     predates_auth: bool,
-    /// Whether the call needs a login, but began before this node had a cluster to check it with.
-    predates_cluster: bool,
+    /// Whether the call began at an empty node, and no cluster has admitted it since.
+    awaits_admission: AtomicBool,
     /// Tracks the leases that the connection keeps alive.
     pub(super) presence: Presence,
     _token_use: Option<TokenUse>,
@@ -153,7 +154,7 @@ impl EtcdClient {
                 is_go,
                 requires_leader,
                 predates_auth,
-                predates_cluster,
+                awaits_admission: AtomicBool::new(predates_cluster),
                 _permit,
             })
         }
@@ -180,7 +181,7 @@ impl EtcdClient {
     /// Checks that the node's cluster admits this client, if the call began at an empty node. Such
     /// a node admits anyone, and a request can arrive long after the start of its call.
     pub(super) async fn check_admission(&self) -> Result<(), Status> {
-        if !self.predates_cluster {
+        if !self.awaits_admission.load(Ordering::Relaxed) {
             return Ok(());
         }
         if self.node().cluster_id().is_none() {
@@ -189,7 +190,9 @@ impl EtcdClient {
 
         // Box the future, because every keep-alive would have to carry it.
         let policy = AuthPolicy::Authenticated;
-        Box::pin(policy.admit(self.node(), self.peer.as_ref(), &self.credentials)).await.map(drop)
+        Box::pin(policy.admit(self.node(), self.peer.as_ref(), &self.credentials)).await?;
+        self.awaits_admission.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     pub(super) fn caller(&self) -> Caller {

@@ -166,6 +166,9 @@ impl StreamingCall for WatchStream {
 
 impl WatchStream {
     async fn handle_request(&mut self, request: WatchRequest) -> Result<(), Status> {
+        // Unlike a login error, this one makes the client authenticate and resume on a new stream.
+        self.client.check_admission().await.map_err(|_| EtcdError::Stopped)?;
+
         let now = self.client.node().local().zxid();
         if let Some(request) = request.create_request {
             self.client.admit(Work::Short).await;

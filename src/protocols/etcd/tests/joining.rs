@@ -1,20 +1,28 @@
 //! Tests of calls that reach a node before it has its cluster's state.
 
-use serde_json::json;
+use serde_json::{Value, json};
+
+use roost_cluster::node::Consistency;
+use roost_core::types::Zxid;
 
 use super::{CLIENT, post, post_ok, router_for};
+use crate::etcd::messages::{LeaseRequest, LeaseResponse};
 use crate::http_server::testing::joining::Join;
 use crate::http_server::testing::permissions::require_logins;
-use crate::http_server::testing::{TestResponse, send};
+use crate::http_server::testing::{Call, TestResponse, send};
 
 /// Begins a call at an empty node, and finishes it once that node has joined a secured cluster.
 async fn call_during_join(path: &str, has_token: bool) -> TestResponse {
+    call_with_body_during_join(path, json!({}), has_token).await
+}
+
+async fn call_with_body_during_join(path: &str, body: Value, has_token: bool) -> TestResponse {
     let join = Join::prepare().await;
     let users = require_logins(&join.leader).await;
     let headers = Vec::from_iter(has_token.then_some(("authorization", users[1].token.as_str())));
 
     let router = router_for(&join.joining);
-    let body = join.body_after_join(json!({}).to_string());
+    let body = join.body_after_join(body.to_string());
     let request_line = format!("POST /v3/{path}");
     TestResponse::read(send(&router, CLIENT, &request_line, &headers, body).await).await
 }
@@ -43,6 +51,32 @@ async fn a_lease_stream_from_before_the_join_needs_a_login() {
 
     let authenticated = call_during_join("lease/keepalive", true).await.json();
     assert!(authenticated["result"].is_object(), "{authenticated}");
+}
+
+#[tokio::test]
+async fn a_lease_stream_that_an_open_cluster_has_admitted_outlasts_required_logins() {
+    let join = Join::prepare().await;
+    post_ok(&router_for(&join.leader), "lease/grant", json!({"TTL": 600, "ID": 5})).await;
+    let router = router_for(&join.joining);
+    let mut call = Call::new(&router, CLIENT, "/etcdserverpb.Lease/LeaseKeepAlive").await;
+    let mut renew = async || {
+        call.send(&LeaseRequest { ID: 5 });
+        call.next::<LeaseResponse>().await.map(|response| response.TTL)
+    };
+
+    join.complete().await;
+    assert_eq!(renew().await, Some(600));
+
+    require_logins(&join.leader).await;
+    join.joining.read(Consistency::Linearizable, Zxid(0)).await.unwrap();
+    assert_eq!(renew().await, Some(600));
+}
+
+#[tokio::test]
+async fn a_watch_stream_from_before_the_join_reveals_no_revision() {
+    let response =
+        call_with_body_during_join("watch", json!({"progress_request": {}}), false).await;
+    assert_eq!(response.json()["error"]["message"], "etcdserver: server stopped");
 }
 
 #[tokio::test]

@@ -47,13 +47,21 @@ impl Join {
         self.set_delay(Duration::ZERO);
     }
 
+    /// Lets the second node join, and waits until it has the cluster's state.
+    pub(crate) fn complete(&self) -> impl Future<Output = ()> + use<> {
+        let (leader, joining) = (self.leader.clone(), self.joining.clone());
+        async move {
+            leader.cluster().add_learner(member(2)).await.unwrap();
+            joining.read(Consistency::Linearizable, Zxid(0)).await.unwrap();
+        }
+    }
+
     /// Returns a request body that only arrives once the second node has joined. The join begins
     /// when that node starts to read the body.
     pub(crate) fn body_after_join(&self, text: String) -> Body {
-        let (leader, joining) = (self.leader.clone(), self.joining.clone());
+        let joined = self.complete();
         Body::from_stream(stream::once(async move {
-            leader.cluster().add_learner(member(2)).await.unwrap();
-            joining.read(Consistency::Linearizable, Zxid(0)).await.unwrap();
+            joined.await;
             Ok::<_, Infallible>(text)
         }))
     }
