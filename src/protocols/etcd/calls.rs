@@ -35,6 +35,7 @@ use crate::http_server::grpc::{self, Code, Messages, Status};
 use crate::http_server::{
     self, BodyBudget, PollOnWake, Presence, build_response, check_client, read_body,
 };
+use crate::services::auth::wait_for_cluster;
 use crate::services::{Caller, Login};
 
 /// The metadata with which a client requires a leader, in gRPC and in JSON requests.
@@ -193,6 +194,14 @@ impl EtcdClient {
         Box::pin(policy.admit(self.node(), self.peer.as_ref(), &self.credentials)).await?;
         self.awaits_admission.store(false, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Like [`Self::check_admission`], but first gives an empty node time to join its cluster.
+    pub(super) async fn wait_for_admission(&self) -> Result<(), Status> {
+        if self.awaits_admission.load(Ordering::Relaxed) && self.node().cluster_id().is_none() {
+            wait_for_cluster(self.node()).await;
+        }
+        self.check_admission().await
     }
 
     pub(super) fn caller(&self) -> Caller {

@@ -223,7 +223,7 @@ async fn keep_alive(
     request: Result<LeaseRequest, Status>,
 ) -> Result<LeaseResponse, Status> {
     let id = request?.ID;
-    client.check_admission().await?;
+    client.wait_for_admission().await?;
 
     let node = client.node();
     let lease = SessionId::from_lease(id);

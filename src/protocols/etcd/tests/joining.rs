@@ -1,5 +1,6 @@
 //! Tests of calls that reach a node before it has its cluster's state.
 
+use futures::FutureExt;
 use serde_json::{Value, json};
 
 use roost_cluster::node::Consistency;
@@ -51,6 +52,29 @@ async fn a_lease_stream_from_before_the_join_needs_a_login() {
 
     let authenticated = call_during_join("lease/keepalive", true).await.json();
     assert!(authenticated["result"].is_object(), "{authenticated}");
+}
+
+#[tokio::test]
+async fn a_renewal_waits_for_an_empty_node_to_join_and_is_then_authenticated() {
+    for is_secured in [false, true] {
+        let join = Join::prepare().await;
+        post_ok(&router_for(&join.leader), "lease/grant", json!({"TTL": 600, "ID": 5})).await;
+        if is_secured {
+            require_logins(&join.leader).await;
+        }
+
+        let router = router_for(&join.joining);
+        let mut renewal = Box::pin(post(&router, "lease/keepalive", json!({"ID": 5})));
+        assert!((&mut renewal).now_or_never().is_none(), "the renewal waits for a cluster");
+        join.complete().await;
+
+        let (_, response) = renewal.await;
+        if is_secured {
+            assert_eq!(response["error"]["message"], "etcdserver: user name is empty");
+        } else {
+            assert_eq!(response["result"]["TTL"], "600", "{response}");
+        }
+    }
 }
 
 #[tokio::test]

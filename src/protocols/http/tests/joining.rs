@@ -1,7 +1,7 @@
 //! Tests of requests that reach a node while it joins a secured cluster.
 
 use futures::FutureExt;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use roost_core::types::Code;
 
@@ -101,6 +101,51 @@ async fn a_write_cannot_begin_at_an_empty_node_and_end_in_a_cluster() {
 
     assert!(join.joining.cluster_id().is_some(), "the node reads the body before it responds");
     assert!(join.leader.local().access().are_logins_required());
+    assert_eq!(response.error(), (503, "not_initialized".to_owned()));
+}
+
+/// Sends a request to an empty node, which then joins the cluster.
+async fn post_before_join(join: &Join, uri: &str, body: Value) -> TestResponse {
+    let empty = TestApi::with_node(join.joining.clone());
+    let mut request = Box::pin(empty.post(uri, body.to_string()));
+    assert!((&mut request).now_or_never().is_none(), "{uri} waits for a cluster");
+
+    join.complete().await;
+    request.await
+}
+
+fn waiting_requests() -> [(&'static str, Value); 3] {
+    [
+        ("/v1/access/blocks", json!({"client": "192.0.2.7"})),
+        ("/v1/prune", json!({})),
+        ("/v1/sites/invitations", json!({"site": "west", "as": "east"})),
+    ]
+}
+
+#[tokio::test]
+async fn a_request_that_waits_at_an_empty_node_succeeds_in_an_open_cluster() {
+    for (uri, body) in waiting_requests() {
+        let response = post_before_join(&Join::prepare().await, uri, body).await;
+        assert_eq!(response.status, 200, "{uri}: {}", response.text());
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_waits_at_an_empty_node_needs_a_login_in_a_secured_cluster() {
+    let link = ("/v1/sites/links", json!({"token": "unread"}));
+    for (uri, body) in waiting_requests().into_iter().chain([link]) {
+        let join = Join::prepare().await;
+        require_logins(&join.leader).await;
+
+        let response = post_before_join(&join, uri, body).await;
+        assert_eq!(response.error(), (401, "auth_failed".to_owned()), "{uri}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_does_not_wait_forever_at_an_empty_node() {
+    let join = Join::prepare().await;
+    let response = TestApi::with_node(join.joining.clone()).post("/v1/prune", "{}").await;
     assert_eq!(response.error(), (503, "not_initialized".to_owned()));
 }
 

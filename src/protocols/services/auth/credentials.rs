@@ -9,7 +9,9 @@ use roost_cluster::node::{Consistency, Node, attribute_request};
 use roost_core::access::{Right, TOKENS, USER_SCHEME};
 use roost_core::identity::{self, Credentials, Peer};
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Code, CreateMode, Data, Error, SessionId, ZnodePath, Zxid};
+use roost_core::types::{
+    AclId, Code, CreateMode, Data, Error, Feature, SessionId, ZnodePath, Zxid,
+};
 use roost_net::text::password_whitespace_hint;
 
 use super::sealed_digest::{SEALED_DIGEST, seal, unseal};
@@ -164,6 +166,15 @@ pub(crate) fn authentication_required_error() -> ServiceError {
 /// Returns whether this node belongs to a cluster, but does not have that cluster's state yet.
 pub(crate) fn is_joining(node: &Node) -> bool {
     node.cluster_id().is_some() && node.cluster().known_mode().is_none()
+}
+
+/// Gives an empty node a few seconds to become part of a cluster, and returns whether it did. That
+/// cluster has not admitted the client yet.
+pub(crate) async fn wait_for_cluster(node: &Node) -> bool {
+    // Every cluster activates this feature first. Box the future, because every request would have
+    // to carry it.
+    Box::pin(node.cluster().wait_for_feature(Feature::Users)).await;
+    node.cluster_id().is_some()
 }
 
 /// Waits until this node is no longer [joining](is_joining). Its empty or outdated state could

@@ -15,5 +15,5 @@ pub(crate) use caller::{
 };
 pub(crate) use credentials::{
     BLOCKED_MESSAGE, Identified, Login, authentication_required_error, blocked_error,
-    check_authenticated, identify, is_joining, wait_until_joined,
+    check_authenticated, identify, is_joining, wait_for_cluster, wait_until_joined,
 };
