@@ -199,7 +199,7 @@ impl EtcdClient {
     /// Like [`Self::check_admission`], but first gives an empty node time to join its cluster.
     pub(super) async fn wait_for_admission(&self) -> Result<(), Status> {
         if self.awaits_admission.load(Ordering::Relaxed) && self.node().cluster_id().is_none() {
-            wait_for_cluster(self.node()).await;
+            wait_for_cluster(self.node()).await.map_err(|err| service_error_status(err.into()))?;
         }
         self.check_admission().await
     }

@@ -27,8 +27,8 @@ const OWNER: HeaderName = HeaderName::from_static("roost-owner");
 const BACKUP_PATHS: [&str; 2] = ["/v1/cluster/backup", "/v1/cluster/restore"];
 /// The routes that create a cluster. They are meant for nodes without a state.
 const CREATION_PATHS: [&str; 3] = ["/v1/cluster/ids", "/v1/cluster/init", "/v1/cluster/restore"];
-/// The routes whose `POST` requests wait briefly at an empty node, so that a script can send them
-/// while `roost init` runs. Other writes fail at once, which sends their clients to another node.
+/// The routes whose `POST` requests wait briefly for an empty node to get a cluster, as they do in
+/// earlier releases. Other writes fail at once, which sends their clients to another node.
 const WAITING_PATHS: [&str; 4] =
     ["/v1/access/blocks", "/v1/prune", "/v1/sites/invitations", "/v1/sites/links"];
 /// The route that nodes and CLI commands use to identify the node at an address, before they
@@ -63,8 +63,8 @@ pub(super) async fn authenticate(
     }
     check_gate(context, parts, &identified, sent.is_some())?;
     if needs_state && !has_cluster {
-        let may_wait = parts.method == Method::POST && WAITING_PATHS.contains(&parts.uri.path());
-        if may_wait && wait_for_cluster(context.node()).await {
+        if parts.method == Method::POST && WAITING_PATHS.contains(&parts.uri.path()) {
+            wait_for_cluster(context.node()).await?;
             // Start over, because the checks above ran on the empty state.
             return Box::pin(authenticate(context, parts)).await;
         }

@@ -1,8 +1,11 @@
 //! Tests of requests that reach a node while it joins a secured cluster.
 
+use std::time::Duration;
+
 use futures::FutureExt;
 use serde_json::{Value, json};
 
+use roost_core::limits::{APPEND_BYTES_MAX, DATA_BYTES_MAX};
 use roost_core::types::Code;
 
 use super::TestApi;
@@ -140,6 +143,27 @@ async fn a_request_that_waits_at_an_empty_node_needs_a_login_in_a_secured_cluste
         let response = post_before_join(&join, uri, body).await;
         assert_eq!(response.error(), (401, "auth_failed".to_owned()), "{uri}");
     }
+}
+
+#[tokio::test]
+async fn a_request_that_waits_at_an_empty_node_can_log_in_with_a_password() {
+    let join = Join::prepare().await;
+    let leader = TestApi::with_node(join.leader.clone());
+    let user = json!({"password": "a long password"}).to_string();
+    assert!(leader.send("PUT /v1/access/users/ann", &[], user).await.status < 300);
+
+    // The log takes more than one message, so the node has only a part of the state for a while.
+    for index in 0..=APPEND_BYTES_MAX / DATA_BYTES_MAX {
+        let uri = format!("/v1/znodes/large-{index}");
+        assert_eq!(leader.post(&uri, "x".repeat(DATA_BYTES_MAX)).await.status, 201);
+    }
+    join.set_delay(Duration::from_millis(50));
+
+    let empty = TestApi::with_node(join.joining.clone());
+    let login = [("authorization", "Basic YW5uOmEgbG9uZyBwYXNzd29yZA==")];
+    let request = empty.send("POST /v1/prune", &login, "{}");
+    let (response, ()) = tokio::join!(biased; request, join.complete());
+    assert_eq!(response.status, 200, "{}", response.text());
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,7 +66,8 @@ impl Join {
         }))
     }
 
-    fn set_delay(&self, delay: Duration) {
+    /// Sets the latency between the two nodes.
+    pub(crate) fn set_delay(&self, delay: Duration) {
         self.links.set_delay("1:1", "2:1", delay);
         self.links.set_delay("2:1", "1:1", delay);
     }

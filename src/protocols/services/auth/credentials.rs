@@ -168,13 +168,17 @@ pub(crate) fn is_joining(node: &Node) -> bool {
     node.cluster_id().is_some() && node.cluster().known_mode().is_none()
 }
 
-/// Gives an empty node a few seconds to become part of a cluster, and returns whether it did. That
-/// cluster has not admitted the client yet.
-pub(crate) async fn wait_for_cluster(node: &Node) -> bool {
+/// Gives an empty node a few seconds to become part of a cluster, and waits until it has that
+/// cluster's state. The caller still has to authenticate its client against that state.
+pub(crate) async fn wait_for_cluster(node: &Node) -> Result<(), Error> {
     // Every cluster activates this feature first. Box the future, because every request would have
     // to carry it.
     Box::pin(node.cluster().wait_for_feature(Feature::Users)).await;
-    node.cluster_id().is_some()
+    if node.cluster_id().is_none() {
+        return Err(Error::NotInitialized);
+    }
+
+    wait_until_joined(node).await
 }
 
 /// Waits until this node is no longer [joining](is_joining). Its empty or outdated state could
