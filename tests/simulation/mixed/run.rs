@@ -53,9 +53,11 @@ fn run(seed: u64) -> Report {
         if world.now_us == healed_us {
             faults.stop();
         }
+        // Observe first, because a fault can crash the only node that has applied a write, after it
+        // has acknowledged that write.
         world.step();
-        faults.step(&mut world, &mut Conditions::default());
         observer.step(&world, &mut checker);
+        faults.step(&mut world, &mut Conditions::default());
         workload.step(&world, &observer.latest);
 
         if workload.is_done(world.now_us, &observer.latest) && observer.straggler(&world).is_none()
@@ -88,6 +90,12 @@ fn registry_features_never_weaken_a_lock() {
         let count = counts.get(name).copied().unwrap_or(0);
         assert!(count >= reports.len() as u64, "{name} happened only {count} times");
     }
+}
+
+#[test]
+#[ignore = "slow: runs the mixed workload"]
+fn a_release_is_observed_although_the_leader_crashes_as_it_acknowledges_it() {
+    assert_eq!(run(815_300_192).violations, Vec::<String>::new());
 }
 
 #[test]
