@@ -1,22 +1,19 @@
 //! Tests of automatic membership: one for each kind of failure, and random combinations of them.
 
 mod group;
+mod random_faults;
 mod safety;
 
-use std::ops::Range;
-
-use rand::Rng;
 use roost::node::{UNASSIGNED_ID, VoterPolicy};
 use roost::types::{NodeId, Op};
 
 use crate::copies::TAKEOVER_DELAY_MS;
 use crate::ops::submit_ok;
-use crate::{choose_seeds, sample};
+use crate::sample;
 use group::{Machine, MachineGroup, POLICY};
 
 /// Long enough for the leader to do anything that the policy allows.
 const LONG_MS: u64 = POLICY.remove_after_ms + 4_000;
-const FAULTS_PER_RUN: usize = 12;
 
 fn voters(group: &MachineGroup) -> Vec<NodeId> {
     group.roles().map(|(voters, _)| voters.into_iter().collect()).unwrap_or_default()
@@ -214,65 +211,4 @@ fn a_copy_does_not_take_over_from_a_demoted_node_that_still_responds() {
     group.settle(5);
     group.until("the copy is rejected", |_| copy.fatal().is_some());
     assert_eq!(copy.cluster().pending_restart(), None, "a copy must not join as a new node");
-}
-
-#[test]
-fn the_cluster_heals_after_random_faults_without_losing_a_write() {
-    // These runs take longer, so use only the first sixth of the seeds.
-    let Range { start, end } = choose_seeds();
-    for seed in start..start + (end - start).div_ceil(6) {
-        let voters_max = if seed % 2 == 0 { 3 } else { 5 };
-        let mut group = MachineGroup::form(seed, 3, VoterPolicy { voters_max, ..POLICY });
-        group.start(4..=5);
-
-        let mut lost_id = UNASSIGNED_ID;
-        for _ in 0..FAULTS_PER_RUN {
-            inject_fault(&mut group, &mut lost_id);
-
-            // Half of the faults strike in the middle of a membership change, if there is one.
-            let pause_ms = group.world.random.random_range(200..6_000);
-            let interrupts = group.world.random.random_bool(0.5);
-            group.pass_until(pause_ms, |group| interrupts && is_changing(group));
-
-            assert!(group.roles().is_none_or(|(voters, _)| voters.len() >= 2), "seed {seed}");
-            let mut copies = group.world.copies().into_values().flatten();
-            assert!(!copies.any(|copy| copy.cluster().is_participating()), "seed {seed}");
-        }
-
-        heal(&mut group);
-        let writes = group.settle(voters_max);
-        println!("seed {seed}: {writes} acknowledged writes, voters {:?}", voters(&group));
-    }
-}
-
-/// Injects a random fault. `lost_id` is the node whose disk was lost last.
-fn inject_fault(group: &mut MachineGroup, lost_id: &mut NodeId) {
-    let [any, other]: [Machine; 2] = [(); 2].map(|()| group.world.random.random_range(1..=5));
-    let leader = group.leader().map_or(any, |(machine, _)| machine);
-    let machine = if group.world.random.random_bool(0.3) { leader } else { any };
-    let node = group.node(machine);
-
-    // Losing a second voter's disk could cost the quorum for good.
-    let is_replaced = *lost_id == UNASSIGNED_ID
-        || group.roles().is_some_and(|(_, members)| !members.contains(&*lost_id));
-    match (group.world.random.random_range(0..11), node) {
-        (0..=3, Some(node)) if is_replaced => {
-            *lost_id = node.id();
-            group.wipe(machine);
-        }
-        (4 | 5, Some(_)) => group.stop(machine..=machine),
-        (6 | 7, _) => group.partition(&[machine, other]),
-        (8, _) if group.world.is_ready(machine) => group.world.boot_copy(machine),
-        _ => heal(group),
-    }
-}
-
-fn heal(group: &mut MachineGroup) {
-    group.partition(&[]);
-    for machine in group.world.ids() {
-        group.world.end_copy(machine);
-        if !group.world.is_up(machine) {
-            group.world.boot(machine);
-        }
-    }
 }
